@@ -1,2 +1,2 @@
 #![no_main]
-libfuzzer_sys::fuzz_target!(|data: &[u8]| corduroy_node::testing::fuzz::decide(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| corduroy_runtime::testing::fuzz::decide(data));

@@ -120,7 +120,7 @@ pub use corduroy_proto::{
     partition_for_key, v1::ServiceBuild,
 };
 
-// For `corduroy-node`, which runs services on the log. Not part of the public API.
+// For `corduroy-runtime`, which runs services on the log. Not part of the public API.
 #[doc(hidden)]
 pub use self::{
     batch::CommandBatch,

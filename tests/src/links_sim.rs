@@ -14,7 +14,7 @@ use self::{
 };
 use crate::driver::{Failure, Listener, Outcome, SeededRng, Shrinker, Simulator};
 use corduroy_log::{NewTopic, NodeId, Term, testing, world::panic_message};
-use corduroy_node::testing::{Sim, SimServices};
+use corduroy_runtime::testing::{Sim, SimServices};
 use futures::future::join_all;
 use std::{cell::Cell, fmt, panic::AssertUnwindSafe, time::Duration};
 

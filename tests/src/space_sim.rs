@@ -19,7 +19,7 @@ use corduroy_log::{
     wal::Space,
     world::panic_message,
 };
-use corduroy_node::{
+use corduroy_runtime::{
     service::Contract as _,
     testing::{Sim, SimServices},
 };

@@ -16,7 +16,7 @@ use corduroy_log::{
     testing::{self, SimCluster, SimLink, SimWorld},
     world::panic_message,
 };
-use corduroy_node::{
+use corduroy_runtime::{
     calls::CommandError,
     testing::{Sim, SimServices},
 };

@@ -89,7 +89,7 @@ fn every_service_setting_is_documented_with_a_test_of_its_effect() {
         shown.extend(quoted(keys));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    let pages = ["docs/operate/configuration.md", "docs/kafka.md", "docs/use/webhooks.md"];
+    let pages = ["docs/operate/configuration.md", "docs/reference/kafka.md", "docs/use/webhooks.md"];
     let text = pages.map(|page| fs::read_to_string(root().join(page)).expect("the page is there")).concat();
     let rows = text.lines().filter(|line| line.starts_with("| `"));
     shown.extend(rows.flat_map(|row| quoted(row.split(" | ").next().unwrap_or_default())));

@@ -21,7 +21,7 @@ fn no_library_depends_on_the_shop() {
         "corduroy-proto",
         "corduroy-tls",
         "corduroy-client",
-        "corduroy-node",
+        "corduroy-runtime",
         "corduroy-kafka",
         "corduroy-webhooks",
         "counter",
@@ -51,7 +51,7 @@ fn no_library_names_the_shop_or_its_services() {
     let repository = Repository::read();
     let is_library = |path: &str| {
         ["log/", "proto/", "clients/", "node/"].iter().any(|top| path.starts_with(top))
-            && !["node/shop/", "proto/shop/"].iter().any(|shop| path.starts_with(shop))
+            && !path.starts_with("node/shop/")
     };
     let mut found = Vec::new();
     for (path, text) in repository.files.iter().filter(|(path, _)| is_library(path)) {
@@ -76,7 +76,7 @@ fn program_without_the_feature_compiles_nothing_of_kafka() {
 #[test]
 fn log_is_built_without_grpc_and_http() {
     let of_log = crates_of(&["corduroy-log"], "normal,build");
-    let of_node = crates_of(&["corduroy-node"], "normal,build");
+    let of_node = crates_of(&["corduroy-runtime"], "normal,build");
     for name in ["tonic", "hyper", "axum"] {
         assert!(of_node.contains(name) && !of_log.contains(name), "{name}");
     }

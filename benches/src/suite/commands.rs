@@ -10,7 +10,7 @@ use corduroy::{
     cli::{Failure, HttpRequest},
     prelude::*,
 };
-use corduroy_node::{
+use corduroy_runtime::{
     Node,
     calls::{CommandOptions, Services},
     service::Contract as _,

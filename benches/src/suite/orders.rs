@@ -1,7 +1,7 @@
 //! Creates delivered orders. Most orders of a real shop are in this state.
 use corduroy::cli::Failure;
 use corduroy_log::world::real::RealWorld;
-use corduroy_node::{
+use corduroy_runtime::{
     calls::{CommandOptions, Services},
     service::Ticket,
 };

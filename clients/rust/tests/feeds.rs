@@ -1,6 +1,6 @@
 //! Subscriptions on a node without a replica of the partition, over real sockets between nodes in this process.
 use corduroy_client::{Admin, Client, NewRecord};
-use corduroy_node::testing::{Cluster, block_on};
+use corduroy_runtime::testing::{Cluster, block_on};
 use std::time::Duration;
 
 const TOPIC: &str = "orders";

@@ -15,7 +15,7 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_log::world::real::ClientStream;
-use corduroy_node::{
+use corduroy_runtime::{
     access::NotSignedIn,
     kafka_port::{KafkaPort, Memory, Session, Stranger},
 };

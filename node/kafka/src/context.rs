@@ -4,7 +4,7 @@ use crate::codec::{
     messages::{Broker, RequestHeader, Topic},
 };
 use corduroy_log::{Log, LogError, NodeId, Partition, check_topic_name};
-use corduroy_node::{
+use corduroy_runtime::{
     access::Right,
     groups,
     kafka_port::{RequestError, Session},

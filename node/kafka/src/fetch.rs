@@ -8,7 +8,7 @@ use crate::{
     context::{Context, arrange, flatten, for_each_partition, millis},
 };
 use corduroy_log::{Consistency, LogError, Offset, Partition, PartitionId, Record, Timestamp};
-use corduroy_node::kafka_port::Memory;
+use corduroy_runtime::kafka_port::Memory;
 use futures::{
     StreamExt as _,
     stream::{BoxStream, FuturesUnordered},

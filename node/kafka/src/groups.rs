@@ -7,16 +7,16 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_log::{check_cursor_name, check_topic_name};
-use corduroy_node::{
-    access::{Right, consumer_of},
-    groups::GroupError,
-};
 use corduroy_proto::{
     Backoff,
     groups::{
         ClassicAssignment, ClassicGroup, ClassicJoin, ClassicSync, Group, GroupCall, Member, Protocol, Subscription,
         TopicPartitions, Verdict, group_call::Action,
     },
+};
+use corduroy_runtime::{
+    access::{Right, consumer_of},
+    groups::GroupError,
 };
 use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 use tokio::time::sleep;

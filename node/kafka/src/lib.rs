@@ -1,4 +1,4 @@
-//! A port on which unmodified Kafka producers and consumers reach the log of a program. `docs/kafka.md` lists every difference to a broker.
+//! A port on which unmodified Kafka producers and consumers reach the log of a program. `docs/reference/kafka.md` lists every difference to a broker.
 //!
 //! Programs get it with the feature `kafka` of the crate `corduroy`. The port is closed unless `kafka.listen` is set.
 //!
@@ -32,7 +32,7 @@ mod connection;
 #[cfg(test)]
 mod tests;
 
-use corduroy_node::{Builder, config::SettingsReader};
+use corduroy_runtime::{Builder, config::SettingsReader};
 use std::net::SocketAddr;
 
 /// The settings in `[kafka]`.

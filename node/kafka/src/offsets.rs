@@ -7,8 +7,8 @@ use crate::{
     groups::{call, check_visible, group_error, sender},
 };
 use corduroy_log::{Consistency, Cursor, LogError, check_topic_name};
-use corduroy_node::{access::Right, kafka_port::RequestError};
 use corduroy_proto::groups::{FenceRequest, group_call::Action};
+use corduroy_runtime::{access::Right, kafka_port::RequestError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest metadata of a cursor.

@@ -10,7 +10,7 @@ use crate::{
     },
 };
 use corduroy_log::{Log, NewRecord, Timestamp, testing::free_port};
-use corduroy_node::testing::Cluster;
+use corduroy_runtime::testing::Cluster;
 use std::time::Duration;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -4,7 +4,7 @@ use crate::{
     context::{Context, ELECTION_POLL, ELECTION_WAIT, check_name, code_of},
 };
 use corduroy_log::{LogError, NewTopic, Retention};
-use corduroy_node::access::Right;
+use corduroy_runtime::access::Right;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
 

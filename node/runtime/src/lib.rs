@@ -4,7 +4,7 @@
 //! own, and starts a node in it:
 //!
 //! ```no_run
-//! use corduroy_node::{Node, config::{NodeConfig, Sources}};
+//! use corduroy_runtime::{Node, config::{NodeConfig, Sources}};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let sources = Sources { file: Some("node.toml".into()), ..Sources::default() };
@@ -31,7 +31,9 @@
 //! **Invariant**: this crate contains no service.
 
 #[cfg(all(test, not(all(feature = "cron", feature = "kafka", feature = "testing"))))]
-compile_error!("the tests need the features of the workspace: run `cargo unit corduroy-node`, or add `--all-features`");
+compile_error!(
+    "the tests need the features of the workspace: run `cargo unit corduroy-runtime`, or add `--all-features`"
+);
 
 // Each part uses only those that are declared before it. A test checks that.
 pub mod program;

@@ -1,7 +1,7 @@
 //! The settings of webhooks: pauses, allowed hosts, signing secrets and trusted certificates.
 use crate::signature::{Secret, Secrets};
 use crate::{BodyFormat, rules::RETRY};
-use corduroy_node::config::SettingsReader;
+use corduroy_runtime::config::SettingsReader;
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, pem::PemObject as _},
@@ -106,7 +106,7 @@ fn read_authorities(file: &Path) -> Result<Vec<CertificateDer<'static>>, String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_node::config::{NodeConfig, Sources};
+    use corduroy_runtime::config::{NodeConfig, Sources};
     use std::io::Write as _;
 
     const NODE: &str = "cluster_id = \"01920000-0000-7000-8000-000000000001\"\nnode_id = 1\ndata = \"data\"\ninsecure_dev = true\n\

@@ -42,7 +42,7 @@ pub mod testing {
     use crate::calls::effects::Functions;
     pub use crate::calls::{Transport, WebhookRequest, WebhookResponse};
     use corduroy_log::testing::SimWorld;
-    use corduroy_node::Registry;
+    use corduroy_runtime::Registry;
     use std::sync::Arc;
 
     /// Adds the functions of the webhook service's effects to a simulated node. `transport` receives the calls.

@@ -2,13 +2,13 @@
 //! simulation, around midnight and with a type that is not counted yet.
 use crate::harness::{Cluster, HttpClient, http_get};
 use corduroy_log::testing::SimWorld;
-use corduroy_node::{
+use corduroy_proto::runtime::query_call;
+use corduroy_runtime::{
     Registry,
     calls::{CommandOptions, Services},
     service::Consistency,
     testing::{Sim, SimServices},
 };
-use corduroy_proto::runtime::query_call;
 use corduroy_shop::{activity::rules::Activity, order::rules::Order, settings::Settings};
 use corduroy_shop_proto::order::{self as pb, command::Command};
 use serde_json::{Value, json};

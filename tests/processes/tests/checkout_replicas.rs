@@ -7,12 +7,12 @@ use corduroy_log::{
     Consistency,
     testing::{SimTasks, SimWorld, rounds},
 };
-use corduroy_node::{
+use corduroy_proto::runtime::query_call;
+use corduroy_runtime::{
     Registry,
     calls::Services,
     testing::{Sim, SimServices},
 };
-use corduroy_proto::runtime::query_call;
 use corduroy_shop::order::rules::Order;
 use corduroy_tests::shop_sim::{checkout_services, create_accounts_and_items};
 use customers::Customers;

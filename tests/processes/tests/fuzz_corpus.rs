@@ -4,7 +4,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use corduroy_log::testing::rounds;
-use corduroy_node::testing::fuzz::{TARGETS as OF_NODES, Target};
+use corduroy_runtime::testing::fuzz::{TARGETS as OF_NODES, Target};
 use corduroy_shop::testing::fuzz::TARGETS as OF_THE_SHOP;
 use proptest::test_runner::Config as ProptestConfig;
 use std::{

@@ -3,7 +3,7 @@
 //!
 //! The test service has bells. A command sets one, a timer rings it, and its state has the log times of both.
 use corduroy_log::{AccessGrant, Consistency, NewRecord, NewTopic, NodeId, Timestamp};
-use corduroy_node::{
+use corduroy_runtime::{
     calls::{CommandAnswer, CommandError, CommandOptions, Services},
     config::{ServiceConfig, StateLimits},
     service::{At, Decide, Head, Input, Origin, Refusal, Service, Sources, Ticket, contract, partition_of, protobuf},
@@ -204,7 +204,7 @@ fn keys_in_tables_survive_restarts_and_each_user_has_a_quota() {
     Sim::seed(4).run(async |sim| {
         let keep = StateLimits { quota: QUOTA.into(), changed_bytes: 256, ..StateLimits::default() };
         let config = ServiceConfig { keep, ..ServiceConfig::default() };
-        let services = move |node: corduroy_node::Registry<_>| node.service_with(Bells, 1).config(config.clone());
+        let services = move |node: corduroy_runtime::Registry<_>| node.service_with(Bells, 1).config(config.clone());
         let bells = sim.cluster_with(3, services, |config| config.timing.checkpoint_interval = 5 * SECOND).await;
         let send = async |user: &str, id: u8| {
             let options = CommandOptions {
@@ -369,7 +369,7 @@ impl Service for Readers {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<corduroy_node::service::Raw>("news", |event, to| {
+        on.topic::<corduroy_runtime::service::Raw>("news", |event, to| {
             to.send(event.key, ());
         });
     }
@@ -381,7 +381,7 @@ fn events_expired_during_an_outage_are_dead_letters_and_can_be_redriven() {
     Sim::seed(5).run(async |sim| {
         let is_enabled = Arc::new(AtomicBool::new(false));
         let enabled = is_enabled.clone();
-        let node = move |node: corduroy_node::Registry<_>| match enabled.load(Ordering::Relaxed) {
+        let node = move |node: corduroy_runtime::Registry<_>| match enabled.load(Ordering::Relaxed) {
             true => node.max_age("readers", 48 * 3600 * SECOND).service(Readers),
             false => node,
         };

@@ -188,7 +188,7 @@ fn page_of_metrics_is_up_to_date() {
         .to_owned();
     let groups = [
         ("Of the log", corduroy_log::telemetry::catalog::ALL),
-        ("Of the runtime", corduroy_node::telemetry::catalog::ALL),
+        ("Of the runtime", corduroy_runtime::telemetry::catalog::ALL),
         ("Of webhooks", corduroy_webhooks::metrics::ALL),
     ];
     for (title, metrics) in groups {

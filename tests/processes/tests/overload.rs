@@ -2,11 +2,11 @@
 //! kept, and no node's memory grows without bound. A leader whose client thread is blocked keeps its leadership.
 use crate::harness::{Cluster, NodeProcess, TOPIC, answers_within, resident_bytes, wait_ready, wait_until};
 use corduroy_client::{Admin, ReadOptions};
-use corduroy_node::{
+use corduroy_proto::v1::{self, log_client::LogClient};
+use corduroy_runtime::{
     Node,
     config::{Flags, NodeConfig, Sources},
 };
-use corduroy_proto::v1::{self, log_client::LogClient};
 use std::{
     collections::BTreeMap,
     sync::{

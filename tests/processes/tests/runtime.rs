@@ -6,13 +6,13 @@ use corduroy_log::{
     AccessGrant, Calls, CommandBatch, Halt, NewRecord, NewTopic, NodeId,
     testing::{SimCluster, SimWorld},
 };
-use corduroy_node::{
+use corduroy_proto::runtime::{self as pb, DeadLetter, query_call::What};
+use corduroy_runtime::{
     calls::{CommandError, CommandOptions, Services},
     config::ServiceConfig,
     service::{At, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, Ticket, contract, partition_of},
     testing::{Sim, SimServices},
 };
-use corduroy_proto::runtime::{self as pb, DeadLetter, query_call::What};
 use corduroy_shop::payment::rules::Payment;
 use corduroy_tests::shop_sim::{
     Event, Load,
@@ -398,7 +398,7 @@ fn service_without_events_asks_next_replica_after_backoff() {
             let carried = |config: &mut corduroy_log::Config| {
                 config.services = vec![if config.node == 4 { "ledger" } else { "till" }.to_owned()];
             };
-            let services = move |node: corduroy_node::Registry<SimWorld>| {
+            let services = move |node: corduroy_runtime::Registry<SimWorld>| {
                 let listed_nodes = [("ledger".into(), 1)].into();
                 node.service(Till).service(Ledger).config(ServiceConfig {
                     backoff,
@@ -662,7 +662,7 @@ fn outcome_stays_unknown_if_the_right_is_revoked_before_a_retry() {
         cluster.start().await;
         cluster.create_topic(NewTopic::new(Till::NAME, 1)).await.unwrap();
         let pay = async |log| {
-            let services = Services::new(&corduroy_node::Registry::default());
+            let services = Services::new(&corduroy_runtime::Registry::default());
             services.start(&log);
             let options = CommandOptions { principal: "ada".into(), ..CommandOptions::new(services.new_id()) };
             services.command::<Till>("till-1", &Pay { amount: 1 }, &options).await

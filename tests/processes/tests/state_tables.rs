@@ -5,7 +5,7 @@ use corduroy_log::{
     testing::{SimDisk, SimWorld},
     world::{Disk as _, DiskFile as _},
 };
-use corduroy_node::{
+use corduroy_runtime::{
     calls::Services,
     service::{At, Decide, Head, Input, Refusal, Service, contract, protobuf},
     testing::{Sim, SimServices},

@@ -17,7 +17,7 @@ use corduroy::{
     contract,
 };
 use corduroy_client::{Client, Error};
-use corduroy_node::{Registry, testing::Sim};
+use corduroy_runtime::{Registry, testing::Sim};
 use std::{
     path::Path,
     sync::{

@@ -1,7 +1,7 @@
 //! Two builds of a service side by side, in virtual time (R59, R60).
 use corduroy::{App, Storable as _};
 use corduroy_log::{Consistency, Halt, NodeId, Retention, RetentionDelay, testing::rounds};
-use corduroy_node::{
+use corduroy_runtime::{
     config::{ServiceConfig, StateLimits},
     service::{Aggregate, Contract, Decide, IndexKey, IndexQuery, Refusal},
     testing::{Sim, SimServices, Simulation},
@@ -284,7 +284,7 @@ fn simulation_of_an_update_finds_an_unraised_version() {
             .updated_from(App::new("old").service(Sums::<1>))
             .workload(|clients| (0..6).for_each(|_| clients.send::<Sums<1>>("a", RARE)))
     };
-    let counts_all = |end: &corduroy_node::testing::End<()>| assert_eq!(end.states::<Sums<2>>()["a"]["count"], 6);
+    let counts_all = |end: &corduroy_runtime::testing::End<()>| assert_eq!(end.states::<Sums<2>>()["a"]["count"], 6);
     simulate(App::new("new").service(Sums::<2>)).invariant("all are counted", counts_all).seeds(3).run();
     let report = simulate(App::new("new").service(Sums::<3>)).try_run().unwrap_err();
     assert!(report.contains("INCOMPATIBLE_BUILD") && report.contains("gets the new build"), "{report}");

@@ -1,7 +1,7 @@
 //! A void that arrives before its hold. The shop's order service never does that, so a test service emits the events of
 //! orders, and the real payment and stock services react to them.
 use corduroy_log::Consistency;
-use corduroy_node::{
+use corduroy_runtime::{
     service::{At, Decide, Head, Input, Refusal, Service, contract, partition_of},
     testing::{Sim, SimServices},
 };
@@ -63,7 +63,7 @@ async fn events(shop: &SimServices, topic: &'static str, partition: u32, node: u
 fn hold_after_its_void_is_refused_and_reserves_nothing() {
     for seed in 0..6 {
         Sim::seed(seed).run(async |sim| {
-            let services = |node: corduroy_node::Registry<_>| {
+            let services = |node: corduroy_runtime::Registry<_>| {
                 node.service_with(ScriptedOrders, 1).service_with(Payment, 2).service_with(Stock, 2)
             };
             let checkpoints = |config: &mut corduroy_log::Config| {

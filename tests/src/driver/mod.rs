@@ -3,7 +3,7 @@ mod bug;
 mod seeds;
 
 pub use bug::Bug;
-pub use corduroy_node::testing::driver::*;
+pub use corduroy_runtime::testing::driver::*;
 pub use seeds::Options;
 
 /// [`Simulator::replay`] for the simulator that these arguments of the program `sim` select.

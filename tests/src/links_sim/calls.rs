@@ -3,13 +3,13 @@ use corduroy_log::{
     AccessGrant, CLUSTER_TOPIC, Consistency::Linearizable, Log, NewRecord, NodeId, Offset, testing::SimWorld,
     world::World as _,
 };
-use corduroy_node::{
+use corduroy_proto::groups::{GroupCall, HeartbeatRequest, Member, Subscription, group_call::Action};
+use corduroy_runtime::{
     calls::{CommandOptions, Services},
     groups::{self, Groups},
     service::{Aggregate, Contract as _, Decide, Refusal, Sources, contract},
     testing::SimServices,
 };
-use corduroy_proto::groups::{GroupCall, HeartbeatRequest, Member, Subscription, group_call::Action};
 use std::{
     collections::BTreeMap,
     error::Error,

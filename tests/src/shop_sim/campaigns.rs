@@ -7,7 +7,7 @@ use super::{
 };
 use crate::driver::SeededRng;
 use corduroy_log::{Consistency, testing::SimWorld};
-use corduroy_node::{
+use corduroy_runtime::{
     calls::{CommandError, Services},
     service::Contract as _,
 };

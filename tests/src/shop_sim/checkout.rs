@@ -8,7 +8,7 @@ use corduroy_log::{
     NodeId,
     testing::{SimTasks, SimWorld},
 };
-use corduroy_node::{
+use corduroy_runtime::{
     Registry,
     calls::{CommandError, CommandOptions, Services},
     service::Ticket,

@@ -6,7 +6,7 @@ use super::{
     tally::Event as TallyEvent,
 };
 use corduroy_log::Record;
-use corduroy_node::service::Contract as _;
+use corduroy_runtime::service::Contract as _;
 use corduroy_shop::campaign::rules::Campaign;
 use corduroy_shop_proto::campaign;
 use corduroy_webhooks::{

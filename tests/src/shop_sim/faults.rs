@@ -4,7 +4,7 @@ use corduroy_log::{
     Log, NodeId,
     testing::{LinkStats, NodeStats, Probe},
 };
-use corduroy_node::testing::{
+use corduroy_runtime::testing::{
     SimServices,
     faults::{Fault, FaultKind, FaultTarget, WRITE_TIMEOUT},
 };

@@ -11,7 +11,7 @@
 //!
 //! There are three loads. *Tills* are small services that check themselves on every replica. *Checkout* is the real
 //! checkout. *Campaigns* has the real campaigns, and webhook receivers that get their events. All of them run on
-//! `corduroy_node::testing::Sim`: complete nodes without ports. `docs/internals/simulation.md` explains how to run and replay.
+//! `corduroy_runtime::testing::Sim`: complete nodes without ports. `docs/internals/simulation.md` explains how to run and replay.
 //!
 //! **Invariant**: a run is a function of its seed, its loads and the code.
 mod plan;
@@ -43,7 +43,7 @@ use crate::driver::{Failure, Listener, Outcome, Shrinker, Simulator};
 use campaigns::Campaigns;
 use checkout::Checkouts;
 use corduroy_log::{testing::SimTasks, world::panic_message};
-use corduroy_node::testing::{
+use corduroy_runtime::testing::{
     Sim,
     faults::{FaultKind, power_off},
 };

@@ -2,7 +2,7 @@
 use super::Load;
 use crate::driver::SeededRng;
 use corduroy_log::NodeId;
-use corduroy_node::testing::faults::{Fault, FaultKind};
+use corduroy_runtime::testing::faults::{Fault, FaultKind};
 use std::{fmt, time::Duration};
 
 /// A fault, and when it begins.

@@ -3,12 +3,12 @@
 //! Their records are outside of the simulated machines, so no fault affects them.
 use super::{run::Run, tally::Event};
 use corduroy_log::testing::{SimTasks, SimWorld};
-use corduroy_node::{
+use corduroy_proto::runtime::{DeadLetter, query_call};
+use corduroy_runtime::{
     Registry,
     calls::{CommandOptions, Services},
     service::{Consistency, Contract as _},
 };
-use corduroy_proto::runtime::{DeadLetter, query_call};
 use corduroy_shop::{campaign::rules::Campaign, order::rules::Order};
 use corduroy_webhooks::{
     proto::{self as pb, Cursor, Outcome, Status, command::Command},

@@ -4,7 +4,7 @@ use corduroy_log::{
     Consistency, Halt, LogError, NodeId, Record,
     testing::{Sim, SimWorld},
 };
-use corduroy_node::{
+use corduroy_runtime::{
     calls::{CommandAnswer, CommandError, CommandOptions, Services},
     service::{Service, Ticket},
     testing::SimServices,

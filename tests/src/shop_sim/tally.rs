@@ -1,5 +1,5 @@
 //! Counts what happened. A run in which nothing happens proves nothing.
-use corduroy_node::testing::faults::FaultKind;
+use corduroy_runtime::testing::faults::FaultKind;
 use std::{collections::BTreeMap, fmt};
 
 /// Number of runs that together must have had every event.

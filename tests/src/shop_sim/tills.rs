@@ -8,7 +8,7 @@ use corduroy_log::{
     Consistency,
     testing::{SimTasks, SimWorld},
 };
-use corduroy_node::{
+use corduroy_runtime::{
     calls::{CommandError, Services},
     service::Service,
 };

@@ -1,6 +1,6 @@
 //! A service whose effects call a bank, and that bank.
 use corduroy_log::testing::SimWorld;
-use corduroy_node::{
+use corduroy_runtime::{
     Registry,
     service::{Aggregate, Decide, Effect, Job, Refusal, contract},
 };

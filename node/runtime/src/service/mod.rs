@@ -4,7 +4,7 @@
 //! write one, name its types with [`contract!`], and implement [`Aggregate`]:
 //!
 //! ```
-//! use corduroy_node::service::*;
+//! use corduroy_runtime::service::*;
 //!
 //! /// Counters, by key. A command adds a number, and the reply is the new sum.
 //! struct Counter;
@@ -25,7 +25,7 @@
 //!     }
 //! }
 //!
-//! let mut rules = corduroy_node::testing::Rules::new(Counter).given("a", &[2, 3]);
+//! let mut rules = corduroy_runtime::testing::Rules::new(Counter).given("a", &[2, 3]);
 //! assert_eq!(rules.when("a", &4).reply(), Some(9));
 //! ```
 //!

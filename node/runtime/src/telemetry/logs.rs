@@ -69,7 +69,7 @@ pub fn init(format: LogFormat, filter: &str, file: Option<&LogFile>) -> Result<(
     }
     let Some((file, queue)) = file.zip(queue) else { return Ok(()) };
     let why = "this program has a tracing subscriber of its own. Omit this setting, or let \
-               corduroy_node::telemetry::logs::init set up logging with this file";
+               corduroy_runtime::telemetry::logs::init set up logging with this file";
     installed.map_err(|_| refuse(file, why))?;
     FILE.get_or_init(|| (file.clone(), queue));
     Ok(())

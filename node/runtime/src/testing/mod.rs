@@ -4,8 +4,8 @@
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! corduroy_node::testing::block_on(async {
-//!     let cluster = corduroy_node::testing::Cluster::start(3).await?;
+//! corduroy_runtime::testing::block_on(async {
+//!     let cluster = corduroy_runtime::testing::Cluster::start(3).await?;
 //!     let client = corduroy_client::Client::builder().endpoints(cluster.grpc()).connect().await?;
 //!     assert_eq!(client.topology("").await?.nodes.len(), 3);
 //!     Ok(())

@@ -51,7 +51,7 @@ type Build = Arc<dyn Fn(Registry<SimWorld>) -> Registry<SimWorld> + Send + Sync>
 /// return the numbers of machines, as those of [`SimCluster`] do.
 ///
 /// ```
-/// # use corduroy_node::{service::*, testing::Sim};
+/// # use corduroy_runtime::{service::*, testing::Sim};
 /// # struct Counter;
 /// # contract!(Counter { name: "counter", command: u64, event: u64, state: u64 });
 /// # impl Aggregate for Counter {

@@ -16,7 +16,7 @@ use corduroy_log::{
     Log, LogError, Record,
     world::{Clock as _, World},
 };
-use corduroy_node::{
+use corduroy_runtime::{
     calls::Services,
     service::{Contract as _, EffectResult, Job},
     streams,

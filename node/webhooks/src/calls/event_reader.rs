@@ -1,7 +1,7 @@
 //! Reads the topics of a subscription: all partitions at once, each in order, from its cursors on.
 use crate::proto::{Cursor, Range, Subscription};
 use corduroy_log::{Log, LogError, PartitionId, Record, Timestamp, Topic, world::World};
-use corduroy_node::streams;
+use corduroy_runtime::streams;
 use futures::{
     FutureExt as _, StreamExt as _,
     stream::{self, BoxStream},

@@ -6,7 +6,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use corduroy_log::{ClusterId, Record};
-use corduroy_node::{
+use corduroy_runtime::{
     http::time,
     service::{Contract as _, Decoder},
     streams::{HeaderJson, RecordContent},

@@ -9,7 +9,7 @@ use corduroy_log::{
     LogError,
     telemetry::{Metric, Recorder},
 };
-use corduroy_node::{ConsumerOffset, Gauge, calls::Services, service::Contract as _};
+use corduroy_runtime::{ConsumerOffset, Gauge, calls::Services, service::Contract as _};
 use metrics::{Counter, Histogram};
 use std::time::Instant;
 
@@ -23,7 +23,7 @@ pub(crate) struct CallMetrics {
 
 impl CallMetrics {
     /// Registers the metrics for the node whose task is being created
-    /// ([`Builder::background_task`](corduroy_node::Builder::background_task)).
+    /// ([`Builder::background_task`](corduroy_runtime::Builder::background_task)).
     pub(crate) fn register() -> Self {
         Recorder::default().describe(catalog::ALL);
         CallMetrics {

@@ -27,7 +27,7 @@ mod tests;
 
 use crate::{config::WebhookConfig, proto::Outcome};
 use corduroy_log::world::RealWorld;
-use corduroy_node::{Builder, calls::Services};
+use corduroy_runtime::{Builder, calls::Services};
 use effects::{Functions, NO_NODE};
 use futures::future::BoxFuture;
 use std::{

@@ -5,7 +5,7 @@ use crate::{
     rules::{MAX_SUBSCRIPTIONS, Webhook, group_prefix},
 };
 use corduroy_log::{LogError, world::World};
-use corduroy_node::{
+use corduroy_runtime::{
     calls::{QueryResult, Services},
     service::Consistency,
 };

@@ -9,7 +9,7 @@ use corduroy_log::{
     backup::RestoreSource,
     testing::{Sim as World, SimCluster, SimTasks, rounds},
 };
-use corduroy_node::{
+use corduroy_runtime::{
     calls::CommandError,
     testing::{Sim, SimServices},
 };

@@ -4,7 +4,7 @@ use crate::{config::WebhookConfig, proto::Outcome, signature};
 use axum::http::{HeaderMap, Request, StatusCode, Uri, header};
 use bytes::Bytes;
 use corduroy_log::{Log, NodeAddress};
-use corduroy_node::calls::Services;
+use corduroy_runtime::calls::Services;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{

@@ -1,7 +1,7 @@
 //! Applies events to subscriptions and groups.
 use super::Webhook;
 use crate::proto::{self as pb, Status, event::Event};
-use corduroy_node::service::{At, Contract as _};
+use corduroy_runtime::service::{At, Contract as _};
 
 /// Number of latest attempts that a subscription keeps.
 const MAX_ATTEMPTS: usize = 10;

@@ -31,7 +31,7 @@ mod tests;
 pub use subscription::MAX_SUBSCRIPTIONS;
 
 use crate::proto::{self as pb, command::Command, event::Event, state::State};
-use corduroy_node::service::{At, Decide, Effect, Head, Input, Refusal, Service, contract, protobuf};
+use corduroy_runtime::service::{At, Decide, Effect, Head, Input, Refusal, Service, contract, protobuf};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;

@@ -4,7 +4,7 @@ use super::{
     subscription_of,
 };
 use crate::proto::{self as pb, Outcome, command::Command, event::Event};
-use corduroy_node::service::{Contract as _, Decide, EventPosition, Head, NewDeadLetter, Refusal, Timestamp};
+use corduroy_runtime::service::{Contract as _, Decide, EventPosition, Head, NewDeadLetter, Refusal, Timestamp};
 use std::time::Duration;
 
 /// Maximum pause that a receiver can request with `Retry-After`.

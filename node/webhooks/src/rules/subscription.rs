@@ -3,7 +3,7 @@ use super::{
     RETRY_TIMER, ReadEvents, Webhook, call, change_group, emit, find, group_prefix, is_group, subscription_of,
 };
 use crate::proto::{self as pb, Status, command::Command, event::Event, state::State};
-use corduroy_node::service::{Decide, Head, Refusal};
+use corduroy_runtime::service::{Decide, Head, Refusal};
 use std::time::Duration;
 
 /// Maximum number of subscriptions. One node sends for all of them.

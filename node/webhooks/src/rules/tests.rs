@@ -2,8 +2,8 @@
 mod properties;
 
 use super::*;
-use corduroy_node::service::Contract as _;
-use corduroy_node::testing::{Rules, Then};
+use corduroy_runtime::service::Contract as _;
+use corduroy_runtime::testing::{Rules, Then};
 use pb::{Attempt, Call, Cursor, GroupReport, Outcome, Range, Report, Status, Tried};
 use prost::Message as _;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Effects of a checkout on credit and stock, and refunds after a refusal.
 use super::all;
 use crate::harness::{HttpClient, SHOP_PARTITIONS};
-use corduroy_node::service::partition_of;
+use corduroy_runtime::service::partition_of;
 use serde_json::{Value, json};
 
 /// A18: a checkout of three pieces takes them from the stock and uses up all credit.

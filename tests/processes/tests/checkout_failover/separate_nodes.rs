@@ -6,7 +6,7 @@ use super::{
     shop_data::{OrderState, ShopData, order},
 };
 use crate::harness::{Cluster, HttpClient, HttpResponse};
-use corduroy_node::service::partition_of;
+use corduroy_runtime::service::partition_of;
 use futures::future;
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,6 @@
 //! A load of customers who place and check out orders.
 use corduroy_log::testing::SimTasks;
-use corduroy_node::testing::SimServices;
+use corduroy_runtime::testing::SimServices;
 use corduroy_shop::order::rules::Order;
 use corduroy_shop_proto::order;
 use corduroy_tests::shop_sim::{ITEMS, PRICE, USERS};

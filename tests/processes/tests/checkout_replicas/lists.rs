@@ -1,7 +1,7 @@
 //! Checks lists of orders, which nodes read from views.
 use super::customers::Customers;
 use corduroy_log::testing::{SimWorld, ViewDamage};
-use corduroy_node::{
+use corduroy_runtime::{
     calls::Services,
     service::{Consistency, IndexKey},
     testing::SimServices,

@@ -1,6 +1,6 @@
 //! A service with defects, and how its node reports them. The node runs in the process of the test.
 use crate::harness::{Ports, TEST_TIMEOUT, http_get, wait_until};
-use corduroy_node::{
+use corduroy_runtime::{
     calls::{CommandError, CommandOptions},
     config::{Flags, NodeEntry, Sources},
     service::{At, Decide, Head, Input, Refusal, Service, contract},

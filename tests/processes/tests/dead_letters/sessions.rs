@@ -1,11 +1,11 @@
 //! Dead letters as a client sees them at other nodes after it has changed them.
 use corduroy_log::{Consistency, NewRecord, NewTopic};
-use corduroy_node::{
+use corduroy_proto::runtime::query_call::What;
+use corduroy_runtime::{
     calls::{CommandOptions, Services},
     service::{At, Decide, Head, Input, Refusal, Service, Sources, Ticket, contract},
     testing::Sim,
 };
-use corduroy_proto::runtime::query_call::What;
 use std::time::Duration;
 
 /// A service that can read no event, so each becomes a dead letter.
@@ -25,7 +25,7 @@ impl Service for FailingReader {
     fn evolve(_: &mut Option<u64>, _: &str, (): &(), _: At) {}
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<corduroy_node::service::Raw>("news", |_, to| {
+        on.topic::<corduroy_runtime::service::Raw>("news", |_, to| {
             to.invalid("this service can read no event");
         });
     }

@@ -14,11 +14,11 @@ use corduroy_kafka::{
 use corduroy_log::{
     AppendOptions, Consistency, Log, NewRecord, NewTopic, ProducerId, ProducerStamp, Timestamp, testing::free_port,
 };
-use corduroy_node::{
+use corduroy_proto::v1::{self, log_client::LogClient};
+use corduroy_runtime::{
     Node,
     config::{NodeConfig, Sources},
 };
-use corduroy_proto::v1::{self, log_client::LogClient};
 use corduroy_tls::{Addresses, ClientTls, ClusterKey, Connector, Credentials, Protocol, save_secret};
 use serde_json::{Value, json};
 use std::{fs, net::SocketAddr, path::Path};

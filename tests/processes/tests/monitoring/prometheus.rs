@@ -1,6 +1,6 @@
 //! A real Prometheus, with the alert rules and the dashboard of `deploy/monitoring`, unchanged.
 use crate::harness::{Cluster, Ports, http_get};
-use corduroy_node::http::escaped;
+use corduroy_runtime::http::escaped;
 use serde_json::Value;
 use std::{
     fs,

@@ -2,7 +2,7 @@
 use corduroy_log::{
     Config, Log, NewRecord, NewTopic, NodeId, Retention, RetentionDelay, testing::SimWorld, wal::Space,
 };
-use corduroy_node::{
+use corduroy_runtime::{
     Registry,
     calls::Services,
     config,
@@ -42,7 +42,7 @@ impl Service for Counter {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<corduroy_node::service::Raw>(NEWS, |event, to| {
+        on.topic::<corduroy_runtime::service::Raw>(NEWS, |event, to| {
             to.send(event.key, ());
         });
     }

@@ -1,8 +1,8 @@
 //! What a token may do to others, how it is renewed, and what the audit log says about it.
 use crate::harness::{Cluster, HttpClient, HttpResponse, SHOP, TEST_TIMEOUT};
 use corduroy_client::{Admin, Client, Credentials, Error, ReadOptions};
-use corduroy_node::audit::{self, AuditRecord};
 use corduroy_proto::v1::{EntryRange, ReadReplicaRequest, log_client::LogClient, read_replica_request::Part};
+use corduroy_runtime::audit::{self, AuditRecord};
 use futures::{StreamExt as _, future::join_all, stream};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};

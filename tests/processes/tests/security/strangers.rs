@@ -30,7 +30,7 @@ async fn strangers_are_refused_and_audited_at_every_port() {
     let key = cluster.secure();
     for node in &mut cluster.nodes {
         // Secrets must not be in log lines for debugging, either.
-        let level = "info,openraft=error,corduroy_node=debug,corduroy_log=debug";
+        let level = "info,openraft=error,corduroy_runtime=debug,corduroy_log=debug";
         node.environment = vec![("CORDUROY_LOG_LEVEL", level.into()), ("CORDUROY_AUTOMATION_ENABLED", "true".into())];
     }
     let mut run = Run::start(cluster, 2).await;

@@ -1,5 +1,5 @@
 //! An HTTP server that webhooks call. It records the calls, and responds with the status that a test has set.
-use corduroy_node::axum::{
+use corduroy_runtime::axum::{
     self, Router,
     body::Bytes,
     extract::State,

@@ -1,6 +1,6 @@
 //! Receivers that use TLS, each with its own certificate.
 use super::receiver::Receiver;
-use corduroy_node::axum::serve::Listener;
+use corduroy_runtime::axum::serve::Listener;
 use std::{io, net::SocketAddr, sync::Arc};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{

@@ -73,7 +73,7 @@ pub const OPERATIONS: &str = "Operations";
 /// names a right. No page is public.
 ///
 /// ```
-/// # use corduroy_node::{access::Right, console::{ConsolePage, PageRequest}, http::get};
+/// # use corduroy_runtime::{access::Right, console::{ConsolePage, PageRequest}, http::get};
 /// let hello = async |request: PageRequest| request.html("Hello", "<p>Hello, operator.</p>");
 /// ConsolePage::new("hello", get(hello)).link("Tickets", "Hello", Right::Metrics);
 /// ```

@@ -24,7 +24,7 @@ use std::{cmp::Reverse, fmt, marker::PhantomData, ops::Range};
 /// contract of a service that another program runs.
 ///
 /// ```
-/// # use corduroy_node::{http::{Caller, Json, Path, Problem}, service::contract};
+/// # use corduroy_runtime::{http::{Caller, Json, Path, Problem}, service::contract};
 /// # struct Counter;
 /// # contract!(Counter { name: "counter", command: u64, event: u64, state: u64 });
 /// async fn add(counter: Caller<Counter>, Path(name): Path<String>) -> Result<Json<u64>, Problem> {

@@ -28,7 +28,7 @@ use tower::{Layer, Service};
 /// key, nobody signs in, and all endpoints are open.
 ///
 /// ```
-/// # use corduroy_node::{access::Right, axum::http::StatusCode, http::{Json, post}, schemars::JsonSchema};
+/// # use corduroy_runtime::{access::Right, axum::http::StatusCode, http::{Json, post}, schemars::JsonSchema};
 /// #[derive(serde::Deserialize, JsonSchema)]
 /// struct Hold {
 ///     customer: String,
@@ -43,7 +43,7 @@ use tower::{Layer, Service};
 ///     .summary("Hold a seat")
 ///     .body::<Hold>()
 ///     .json::<u64>(StatusCode::OK, "the price");
-/// # corduroy_node::http::Routes::<()>::new().route("/", endpoint);
+/// # corduroy_runtime::http::Routes::<()>::new().route("/", endpoint);
 /// ```
 #[derive(Clone)]
 #[must_use]

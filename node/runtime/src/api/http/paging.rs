@@ -24,7 +24,7 @@ const MAX_BYTES: usize = 2 << 20;
 /// describe.
 ///
 /// ```
-/// # use corduroy_node::{axum::response::Response, http::{Caller, Paging, Problem}, service::contract};
+/// # use corduroy_runtime::{axum::response::Response, http::{Caller, Paging, Problem}, service::contract};
 /// # struct Counter;
 /// # contract!(Counter { name: "counter", command: u64, event: u64, state: u64 });
 /// async fn large(counter: Caller<Counter>, paging: Paging) -> Result<Response, Problem> {

@@ -12,7 +12,7 @@ use std::fmt;
 /// `/openapi.json`.
 ///
 /// ```
-/// # use corduroy_node::{access::Right, http::{Routes, get, post}};
+/// # use corduroy_runtime::{access::Right, http::{Routes, get, post}};
 /// # async fn show() {}
 /// # async fn hold() {}
 /// let routes: Routes = Routes::new()

@@ -7,7 +7,7 @@ use tonic::Code;
 /// A refusal without a kind has the status 409, or 404 if its name begins with `unknown-`.
 ///
 /// ```
-/// # use corduroy_node::{axum::http::StatusCode, http::ProblemKind};
+/// # use corduroy_runtime::{axum::http::StatusCode, http::ProblemKind};
 /// const SOLD_OUT: ProblemKind =
 ///     ProblemKind::new("sold-out", StatusCode::GONE, "Sold out", "No seat is left.", "Choose another show.");
 /// ```

@@ -1,0 +1,322 @@
+//! `corduroy consumers`, `latency`, `disks`, `backups` and `elections`: one command for each question of an operator.
+use crate::{
+    cli::block_on,
+    connect::AdminArgs,
+    exit::Failure,
+    moment::parse_time,
+    output::{Format, Output, count, field, show_size, table},
+};
+use corduroy_runtime::status::{
+    Backup, ClusterReport, Consumer, ConsumerLag, Diagnostics, Election, Finding, StageLatency, TopicUsage,
+    show_seconds,
+};
+use serde_json::{Value, json};
+use std::{cmp::Reverse, collections::BTreeMap, time::SystemTime};
+
+/// Show how far each consumer is behind.
+///
+/// Consumers are cursors, services, projections and webhooks.
+/// The lag in seconds is the age of the oldest record that it has not processed. Missed records were deleted by a retention before it
+/// read them.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  corduroy consumers                     the one that is longest behind is the first
+  corduroy consumers mailer              each partition of this consumer
+
+JSON: {\"consumers\":[{\"kind\",\"name\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\",\"lagSeconds\",\"missed\"}],\"omitted\",\"leaderless\",\
+\"silentNodes\"}. partition is that of a service, and null for other kinds; source is that of the topic. A lag is null if it is unknown.")]
+pub(super) struct ConsumersArgs {
+    /// Name of a consumer.
+    name: Option<String>,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+/// Show where commits spend their time, and which disk or link is slow.
+///
+/// A batch waits in the queue of its leader, then for a majority to sync it, and is then applied. The time for a majority includes the sync
+/// and the round trip of the fastest replicas. All figures are of the last 30 to 60 seconds.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  corduroy latency
+
+JSON: {\"latencies\":[{\"node\",\"stage\",\"subject\",\"count\",\"p50Seconds\",\"p99Seconds\",\"currentSeconds\"}],\"silentNodes\"}. stage is \
+queue, sync, majority, apply, round-trip (subject: the peer) or command (subject: the service). current is the median of the last five.")]
+pub(super) struct LatencyArgs {
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+/// Show the size and growth of topics, and when disks will be full.
+///
+/// Each node measures the growth over the last 30 to 60 minutes, or since its start. A topic grows only up to its retention. Other
+/// files on the same disk count with their current size.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  corduroy disks
+
+JSON: {\"disks\":[{\"node\",\"freeBytes\",\"totalBytes\",\"observedSeconds\",\"secondsLeft\",\"topics\":[{\"topic\",\"bytes\",\"bytesPerDay\",\
+\"limitBytes\"}]}],\"silentNodes\"}. secondsLeft is null if the disk never fills, limitBytes if the topic has no retention.")]
+pub(super) struct DisksArgs {
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+/// List the last runs of `corduroy backup`.
+///
+/// The nodes remember 100 runs, and always the last complete one. They do not know whether its files still exist.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  corduroy backups
+
+JSON: {\"backups\":[{\"at\",\"ageSeconds\",\"tookSeconds\",\"state\",\"destination\",\"bytes\",\"newBytes\",\"detail\"}],\"silentNodes\"}, newest \
+first. state is complete, partial, failed, or unfinished: it runs, or was interrupted.")]
+pub(super) struct BackupsArgs {
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+/// List the changes of leader, with their reasons and the time without a leader.
+///
+/// Each node remembers the last 5000 that its replicas have seen, also across restarts.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  corduroy elections                     those of the last 24 hours
+  corduroy elections --since 2026-11-27
+
+JSON: {\"elections\":[{\"at\",\"partition\",\"term\",\"leader\",\"previous\",\"reason\",\"leaderlessSeconds\"}],\"silentNodes\"}, newest first. \
+reason is timeout, process-died, majority-lost, slow-writes, disk-full, wrong-clock, shutdown, rebalance or start. For start, previous and \
+leaderlessSeconds are null.")]
+pub(super) struct ElectionsArgs {
+    /// A time (RFC 3339), the start of a day in UTC, or an age such as -7d.
+    #[arg(long, value_name = "TIME", default_value = "-24h", allow_hyphen_values = true, value_parser = parse_since)]
+    since: SystemTime,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+/// Parses the value of `--since`, in which an age needs no sign.
+pub(super) fn parse_since(text: &str) -> Result<SystemTime, String> {
+    let sign = if text.ends_with(char::is_alphabetic) && humantime::parse_duration(text).is_ok() { "-" } else { "" };
+    parse_time(&format!("{sign}{}", text.strip_prefix('@').unwrap_or(text)), SystemTime::now())
+}
+
+/// Asks the nodes, and prints the result. `answer` returns its JSON and its text.
+fn run(
+    admin: &AdminArgs,
+    elections_since: SystemTime,
+    format: Option<Format>,
+    answer: &dyn Fn(Diagnostics) -> Result<(Value, String), Failure>,
+) -> Result<(), Failure> {
+    block_on(admin.run(async |admin| {
+        let diagnostics = ClusterReport::collect_since(&admin, elections_since, false).await?.diagnostics;
+        let silent = diagnostics.silent_nodes.clone();
+        let (mut json, text) = answer(diagnostics)?;
+        json["silentNodes"] = json!(silent);
+        let mut out = Output::new();
+        match format.unwrap_or(Format::Text) {
+            Format::Json => out.json(&json)?,
+            Format::Text => {
+                out.line(text.trim_end())?;
+                for node in silent {
+                    out.line(&format!("incomplete: node {node} does not answer"))?;
+                }
+            }
+        }
+        out.flush()
+    }))
+}
+
+/// Findings as lines, each with its advice.
+pub(super) fn show_findings(findings: &[Finding]) -> String {
+    let lines = |Finding { text, advice }: &Finding| match &**advice {
+        "" => format!("- {}\n", field(text)),
+        _ => format!("- {}\n  {advice}\n", field(text)),
+    };
+    findings.iter().map(lines).collect()
+}
+
+/// The findings, or a sentence if there are none, and then the details.
+fn report(findings: &[Finding], otherwise: &str, details: &[String]) -> String {
+    let head = if findings.is_empty() { format!("{otherwise}\n") } else { show_findings(findings) };
+    details.iter().fold(head, |text, part| format!("{text}\n{part}\n"))
+}
+
+fn or_unknown(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "unknown".into(), |value| value.to_string())
+}
+
+pub(super) fn consumers(args: &ConsumersArgs, format: Option<Format>) -> Result<(), Failure> {
+    run(&args.admin, SystemTime::now(), format, &|found| {
+        let Diagnostics { mut consumers, omitted_consumers, leaderless, silent_nodes, .. } = found;
+        consumers.retain(|read| args.name.as_ref().is_none_or(|name| *name == read.name));
+        let is_complete = omitted_consumers == 0 && leaderless.is_empty() && silent_nodes.is_empty();
+        let mut text = match &args.name {
+            Some(name) if consumers.is_empty() && is_complete => {
+                return Err(Failure::refused(format!("no consumer named {name:?} reads a topic")));
+            }
+            _ if consumers.is_empty() => "no consumer is known to read a topic".to_owned(),
+            Some(_) => partitions_table(&consumers),
+            None => consumers_table(&consumers),
+        };
+        if omitted_consumers > 0 {
+            text += &format!(
+                "\nincomplete: {} with less lag, which `cursors list` shows",
+                count(omitted_consumers, "cursor")
+            );
+        }
+        if !leaderless.is_empty() {
+            text += &format!("\nincomplete: no leader for {}", leaderless.join(", "));
+        }
+        Ok((json!({ "consumers": consumers, "omitted": omitted_consumers, "leaderless": leaderless }), text))
+    })
+}
+
+fn consumers_table(consumers: &[ConsumerLag]) -> String {
+    let row = |Consumer { kind, name, topic, lag, lag_seconds, missed }: Consumer<'_>| {
+        vec![
+            name.into(),
+            kind.into(),
+            topic.into(),
+            or_unknown(lag),
+            or_unknown(lag_seconds.map(show_seconds)),
+            missed.to_string(),
+        ]
+    };
+    table(&["consumer", "kind", "reads", "lag", "behind", "missed"], Consumer::all(consumers).into_iter().map(row))
+}
+
+fn partitions_table(consumers: &[ConsumerLag]) -> String {
+    let row = |ConsumerLag { name, partition, topic, source, offset, lag, lag_seconds, missed, .. }: &ConsumerLag| {
+        let name = partition.map_or_else(|| name.clone(), |partition| format!("{name}/{partition}"));
+        let behind = or_unknown(lag_seconds.map(show_seconds));
+        vec![name, format!("{topic}/{source}"), offset.to_string(), or_unknown(*lag), behind, missed.to_string()]
+    };
+    table(&["consumer", "reads", "offset", "lag", "behind", "missed"], consumers.iter().map(row))
+}
+
+pub(super) fn latency(args: &LatencyArgs, format: Option<Format>) -> Result<(), Failure> {
+    const STAGES: [&str; 6] = ["command", "queue", "majority", "apply", "sync", "round-trip"];
+    run(&args.admin, SystemTime::now(), format, &|mut found| {
+        found.latencies.sort_by_key(|latency| STAGES.iter().position(|stage| *stage == latency.stage));
+        let name = |StageLatency { stage, subject, .. }: &StageLatency| match &**stage {
+            "command" => format!("command of {subject}"),
+            "round-trip" => format!("round trip to node {subject}"),
+            _ => stage.clone(),
+        };
+        let row = |latency: &StageLatency| {
+            let times = [latency.p50_seconds, latency.p99_seconds, latency.current_seconds].map(show_seconds);
+            [name(latency), latency.node.to_string(), latency.count.to_string()].into_iter().chain(times).collect()
+        };
+        // The others consist of these.
+        let parts = found.latencies.iter().filter(|latency| !["command", "majority"].contains(&&*latency.stage));
+        let verdict = match parts.max_by(|one, other| one.p99_seconds.total_cmp(&other.p99_seconds)) {
+            Some(most) => format!(
+                "no disk or link is slow now. The highest p99 is {} on node {}: {}",
+                name(most),
+                most.node,
+                show_seconds(most.p99_seconds)
+            ),
+            None => "nothing was written in the last minute".to_owned(),
+        };
+        let rows = table(&["stage", "node", "count", "p50", "p99", "now"], found.latencies.iter().map(row));
+        Ok((json!({ "latencies": found.latencies }), report(&found.slow_parts(), &verdict, &[rows])))
+    })
+}
+
+pub(super) fn disks(args: &DisksArgs, format: Option<Format>) -> Result<(), Failure> {
+    let growth = |per_day: i64| format!("{}{}", if per_day < 0 { "-" } else { "" }, show_size(per_day.unsigned_abs()));
+    run(&args.admin, SystemTime::now(), format, &|found| {
+        let mut largest = BTreeMap::<&str, &TopicUsage>::new();
+        let mut nodes = Vec::new();
+        for disk in &found.disks {
+            for topic in &disk.topics {
+                let known = largest.entry(&topic.topic).or_insert(topic);
+                *known = std::cmp::max_by_key(*known, topic, |topic| topic.bytes);
+            }
+            nodes.push(vec![
+                disk.node.to_string(),
+                format!("{} of {}", show_size(disk.free_bytes), show_size(disk.total_bytes)),
+                show_size(disk.topics.iter().map(|topic| topic.bytes).sum()),
+                growth(disk.topics.iter().map(|topic| topic.bytes_per_day).fold(0, i64::saturating_add)),
+                show_seconds(disk.observed_seconds as f64),
+                match disk.seconds_left {
+                    None => "never".into(),
+                    Some(0) => "now".into(),
+                    Some(left) => show_seconds(left as f64),
+                },
+            ]);
+        }
+        let mut topics: Vec<&TopicUsage> = largest.into_values().collect();
+        topics.sort_by_key(|topic| Reverse((topic.bytes_per_day, topic.bytes)));
+        let row = |topic: &TopicUsage| {
+            let limit =
+                topic.limit_bytes.map_or_else(|| "no retention".into(), |limit| show_size(limit.max(topic.bytes)));
+            vec![topic.topic.clone(), show_size(topic.bytes), growth(topic.bytes_per_day), limit]
+        };
+        let tables = [
+            table(&["node", "free", "topics", "growth a day", "measured over", "full in"], nodes),
+            table(&["topic", "largest size on a node", "growth a day", "grows up to"], topics.into_iter().map(row)),
+        ];
+        let text = report(
+            &found.filling_disks(),
+            "no disk will be full within a week, if each topic grows like this up to its retention",
+            &tables,
+        );
+        Ok((json!({ "disks": found.disks }), text))
+    })
+}
+
+pub(super) fn backups(args: &BackupsArgs, format: Option<Format>) -> Result<(), Failure> {
+    run(&args.admin, SystemTime::now(), format, &|found| {
+        let row = |run: &Backup| {
+            let size = |bytes| if bytes == 0 && run.state != "complete" { "-".into() } else { show_size(bytes) };
+            let Backup { at, state, destination, detail, .. } = run;
+            let took = if state == "unfinished" { "-".into() } else { show_seconds(run.took_seconds) };
+            vec![
+                at.clone(),
+                state.clone(),
+                size(run.bytes),
+                size(run.new_bytes),
+                took,
+                destination.clone(),
+                detail.clone(),
+            ]
+        };
+        let headings = ["began", "state", "size", "new", "took", "destination", "detail"];
+        let runs = Vec::from_iter((!found.backups.is_empty()).then(|| table(&headings, found.backups.iter().map(row))));
+        let age = found.backups.iter().find(|run| run.state == "complete").map_or(0, |run| run.age_seconds);
+        let verdict = format!("the last complete backup is {} old", show_seconds(age as f64));
+        Ok((json!({ "backups": found.backups }), report(&found.old_backup(), &verdict, &runs)))
+    })
+}
+
+pub(super) fn elections(args: &ElectionsArgs, format: Option<Format>) -> Result<(), Failure> {
+    run(&args.admin, args.since, format, &|found| {
+        let row = |election: &Election| {
+            let Election { at, partition, term, leader, previous, leaderless_seconds, .. } = election;
+            let leaders = previous.map_or_else(|| leader.to_string(), |previous| format!("{previous} -> {leader}"));
+            let without = or_unknown(leaderless_seconds.map(show_seconds));
+            vec![at.clone(), partition.clone(), term.to_string(), leaders, without, election.cause().into()]
+        };
+        let since = humantime::format_rfc3339_seconds(args.since.max(SystemTime::UNIX_EPOCH));
+        let headings = ["time", "partition", "term", "leader", "without a leader", "reason"];
+        let text = match &found.elections[..] {
+            [] => format!("no change of leader since {since}"),
+            all => {
+                let faults = found.failed_leaders().into_iter().map(|finding| Finding::new(finding.text, ""));
+                let verdict = match all.iter().find(|election| election.previous.is_none()) {
+                    Some(start) => format!("partitions were down until {}: the logs of their nodes say why", start.at),
+                    None => format!("no fault has cost a leader since {since}"),
+                };
+                report(&faults.collect::<Vec<_>>(), &verdict, &[table(&headings, all.iter().map(row))])
+            }
+        };
+        Ok((json!({ "elections": found.elections }), text))
+    })
+}

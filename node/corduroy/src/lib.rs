@@ -1,0 +1,112 @@
+//! Corduroy: an ordered, replayable, fault-tolerant event log, and the services on it, inside your own program.
+//!
+//! This is the whole `main` of a replicated program:
+//!
+//! ```no_run
+//! # use corduroy::prelude::*;
+//! # struct Counter;
+//! # contract!(Counter { name: "counter", command: u64, event: u64, state: u64 });
+//! # impl Aggregate for Counter {
+//! #     fn decide(&self, _: &u64, _: u64, _: &mut Decide<Self>) -> Result<(), Refusal> { Ok(()) }
+//! #     fn evolve(_: &mut u64, _: &u64) {}
+//! # }
+//! # fn routes() -> Routes { Routes::new() }
+//! fn main() -> ExitCode {
+//!     corduroy::App::new("counter").service(Counter).http(routes()).main()
+//! }
+//! ```
+//!
+//! `counter up` starts three nodes of it on this machine, and `counter --help` lists everything else that it can do.
+//!
+//! | to | see |
+//! |---|---|
+//! | write the rules of a service | [`Aggregate`], and the module [`service`] |
+//! | call the outside, keep a read model | [`Effect`], [`projection`] |
+//! | serve HTTP | [`Routes`], [`Caller`] in their handlers, [`ProblemKind`] for statuses |
+//! | add subcommands, console pages, tasks or settings | [`App`], [`cli`], [`console`] |
+//! | test | `testing` (with the feature `testing`) for rules and simulations, [`cluster`] for processes |
+//!
+//! `docs/use/first-program.md` builds such a program step by step.
+
+mod app;
+pub mod cli;
+pub mod cluster;
+mod commands;
+
+// One module for each command.
+mod access;
+mod append;
+mod audit;
+mod backup;
+mod cluster_key;
+#[cfg(feature = "shell")]
+mod completions;
+mod console_link;
+mod cursors;
+mod dead_letters;
+mod debug;
+mod diagnostics;
+mod dump;
+mod groups;
+mod inspect;
+#[cfg(feature = "shell")]
+mod man;
+mod members;
+mod new;
+mod node;
+mod read;
+mod rehearse;
+mod restore;
+mod status;
+mod timers;
+mod topics;
+mod up;
+mod why;
+
+// What they share.
+mod connect;
+mod exit;
+mod http_client;
+mod moment;
+mod output;
+mod records;
+mod request;
+
+pub use app::{App, Plugin};
+/// The log of a node, as [`Services::log`] and [`Node::log`] return it.
+pub use corduroy_log as log;
+#[cfg(feature = "testing")]
+pub use corduroy_runtime::testing;
+pub use corduroy_runtime::{
+    Builder, ConsumerOffset, Gauge, Node, NodeHandle, Registry, StartError,
+    access::{NotSignedIn, Principal, Right},
+    axum,
+    calls::{self, Services},
+    config::{self, SettingsReader},
+    console, grpc,
+    http::{self, Caller, Json, Problem, ProblemKind, Routes},
+    program, projection, prost, schemars,
+    service::{
+        self, Aggregate, At, Contract, Decide, Effect, EffectError, EffectResult, Head, IndexKey, IndexQuery, Input,
+        Job, Origin, Page, Raw, Received, Recipients, Refusal, Service, Sources, Storable, Timestamp, Unreadable,
+        contract, protobuf,
+    },
+    streams,
+};
+#[doc(hidden)]
+pub use new::NewProject;
+/// The runtime of handlers, effects and projections.
+pub use tokio;
+
+/// What most programs need: `use corduroy::prelude::*;`.
+pub mod prelude {
+    pub use crate::{
+        Aggregate, App, Caller, Decide, Effect, EffectError, EffectResult, IndexKey, IndexQuery, Job, Json, Page,
+        Problem, Refusal, Right, Routes, Sources, Timestamp,
+        axum::{Extension, extract::State, http::StatusCode},
+        contract,
+        http::{Path, Query, delete, get, patch, post, put},
+        projection::{Batch, DataDir, Projection, ProjectionError, RunsOn},
+    };
+    pub use std::{process::ExitCode, time::Duration};
+}

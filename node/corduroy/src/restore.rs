@@ -1,0 +1,163 @@
+//! `corduroy restore`: creates the first node of a new cluster from a backup, or from stopped nodes.
+use crate::{
+    backup::{parse_digest, progress},
+    cli::block_on,
+    exit::Failure,
+    output::{Format, Output, count},
+    records::rfc3339,
+    up::program_name,
+};
+use corduroy_log::{
+    ClusterId, Env, Limits,
+    backup::{BackupError, RestoreRequest, RestoreSource, RestoreSummary, restore},
+};
+use corduroy_runtime::program::in_hints;
+use corduroy_tls::ClusterKey;
+use serde_json::json;
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+use uuid::Uuid;
+
+/// Create the first node of a new cluster from a backup, or from stopped nodes.
+///
+/// This writes a new data directory, and changes nothing else. Start a node with it, and let others join: they get their replicas by themselves.
+///
+/// The new cluster is held until `corduroy cluster resume`: you can read it, but no service executes anything, and no retention deletes records.
+///
+/// The new cluster needs a new cluster key, so that no old node can reach it. All credentials must be created again, under their old names. Records after the end of the
+/// backup are gone, and new ones get their offsets: readers that resume with their restore id, event id or position get an error.
+///
+/// If a majority of the disks is lost and there is no recent backup, restore from the data directories that are left, with --folder. Acknowledged
+/// records are lost if only the other nodes had them, and so is all that a service has written after it read them.
+#[derive(Debug, clap::Args)]
+#[command(
+    group = clap::ArgGroup::new("source").required(true),
+    group = clap::ArgGroup::new("security").required(true),
+    after_help = "\
+Examples:
+  corduroy cluster new new.key
+  corduroy restore /mnt/backup --data data --cluster-key new.key
+  corduroy restore --folder old-data --data data --cluster-key new.key --yes
+
+JSON: {\"oldCluster\",\"asOf\",\"cluster\",\"node\",\"topics\",\"partitions\",\"leftOut\"}. asOf is null with --folder. leftOut counts \
+entries that depend on something that the source lacks."
+)]
+pub(super) struct Args {
+    /// Directory that `corduroy backup` has written.
+    #[arg(group = "source")]
+    backup: Option<PathBuf>,
+    /// Data directory of a stopped node, instead of a backup. Repeat it for each one that is left.
+    #[arg(long, value_name = "DIR", group = "source")]
+    folder: Vec<PathBuf>,
+    /// Digest that `corduroy backup` has printed. Refuses a backup that was changed since then.
+    #[arg(long, value_name = "DIGEST", value_parser = parse_digest, conflicts_with_all = ["folder", "truncate_damaged"])]
+    digest: Option<String>,
+    /// New data directory. It must be empty or missing.
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// Key file of the new cluster, which `corduroy cluster new` creates.
+    #[arg(long, value_name = "FILE", group = "security")]
+    cluster_key: Option<PathBuf>,
+    /// The new cluster runs without security, on this machine. It gets a random id.
+    #[arg(long, group = "security")]
+    insecure_dev: bool,
+    /// Topics to leave out.
+    #[arg(long, value_name = "TOPIC,...", value_delimiter = ',')]
+    without: Vec<String>,
+    /// End a partition before a damaged entry that no source has intact. Its later records are lost.
+    #[arg(long)]
+    truncate_damaged: bool,
+    /// Confirm that --folder may lose acknowledged records.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
+    let source = match &args.backup {
+        Some(backup) => RestoreSource::Backup(backup.clone()),
+        None if args.yes => RestoreSource::Nodes(args.folder.clone()),
+        None => {
+            return Err(Failure::refused(
+                "acknowledged records are lost if only the other nodes had them. If a majority of the disks works, start \
+                 their nodes instead. Otherwise confirm with --yes",
+            ));
+        }
+    };
+    let cluster = ClusterId(match &args.cluster_key {
+        Some(file) => ClusterKey::load(file).map_err(|error| Failure::usage(error.to_string()))?.cluster(),
+        None => Uuid::now_v7().into_bytes(),
+    });
+    let (dir, without) = (args.data.clone(), args.without.clone());
+    let request = RestoreRequest {
+        source,
+        digest: args.digest.clone(),
+        dir,
+        cluster,
+        without,
+        truncate_damaged: args.truncate_damaged,
+        limits: Limits::default(),
+    };
+    block_on(async {
+        let restored = restore(&request, &Env::real(), &mut progress("restored")).await;
+        // Damage is found only after the directory was seen to be empty. The next attempt needs it so again.
+        if matches!(restored, Err(BackupError::Damaged { .. }))
+            && args.data.exists()
+            && let Err(error) = clear(&args.data)
+        {
+            eprintln!("warning: cannot empty {}: {error}", args.data.display());
+        }
+        let restored = restored?;
+        restored.warnings.iter().for_each(|warning| eprintln!("warning: {}", in_hints(warning)));
+        let mut out = Output::new();
+        match format.unwrap_or(Format::Text) {
+            Format::Json => out.json(&json!({
+                "oldCluster": restored.old_cluster.to_string(), "asOf": restored.as_of.map(rfc3339),
+                "cluster": cluster.to_string(), "node": restored.node.id, "topics": restored.topics,
+                "partitions": restored.partitions, "leftOut": restored.left_out,
+            }))?,
+            Format::Text => out.line(&describe(args, cluster, &restored))?,
+        }
+        out.flush()
+    })
+}
+
+/// Removes what a restore has written. The directory stays, because it may be a mount point.
+fn clear(dir: &Path) -> io::Result<()> {
+    fs::read_dir(dir)?.try_for_each(|entry| match entry?.path() {
+        path if path.ends_with("lost+found") => Ok(()),
+        path if path.is_dir() => fs::remove_dir_all(path),
+        path => fs::remove_file(path),
+    })
+}
+
+/// What was restored, and how to start the new cluster.
+fn describe(args: &Args, cluster: ClusterId, restored: &RestoreSummary) -> String {
+    let RestoreSummary { old_cluster, as_of, node, topics, partitions, left_out, .. } = restored;
+    let (address, second, security) = match &args.cluster_key {
+        Some(key) => ("THIS_HOST:7100", " --address ITS_HOST:7100", format!("--cluster-key {}", key.display())),
+        None => ("127.0.0.1:7101", "", format!("--insecure-dev --cluster-id {cluster}")),
+    };
+    let lost = match as_of {
+        Some(time) => format!("Records after {} may be missing.", rfc3339(*time)),
+        None if *left_out == 0 => "Records that only other nodes had are missing.".into(),
+        None => format!(
+            "Records that only other nodes had are missing, and so are {left_out} later entries of services that had read them."
+        ),
+    };
+    let program = program_name();
+    let data = args.data.display();
+    format!(
+        "\
+restored {}, {} of cluster {old_cluster}. {lost}
+{data} is node {} of the new cluster {cluster}. Start it:
+  {program} node --join {address} --address {address} --data {data} {security}
+Alone, it acknowledges writes that are on one disk only. So before clients return, start two more, each with an empty directory:
+  {program} node --join {address}{second} --data DIR {security}
+The cluster is held: no effect, timer or retention runs. `{program} status` shows what waits, and `{program} cluster resume` starts it.",
+        count(*topics, "topic"),
+        count(*partitions, "partition"),
+        node.id,
+    )
+}

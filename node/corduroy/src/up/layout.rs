@@ -1,0 +1,451 @@
+//! The nodes of a local cluster, with their ports and directories. `cluster.toml` keeps them for the next run.
+use super::{
+    Args,
+    folder::{
+        self, FILE, SETTINGS, SavedCluster, SavedNode, config_of, data_of, delete_cluster, identity_of, key_of,
+        left_of, load, lock, lock_nodes, log_of, open_key,
+    },
+    nodes::{self, Nodes},
+};
+use crate::{exit::Failure, http_client::HttpClient, output::confirm};
+use corduroy_client::{Admin, Credentials};
+use corduroy_log::world::real::{RealLock, reserve_ports};
+use corduroy_runtime::program;
+use corduroy_tls::{Addresses, ClusterKey};
+use std::{
+    collections::BTreeSet,
+    ffi::OsString,
+    io,
+    net::TcpListener,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+use uuid::Uuid;
+
+/// A cluster on this machine.
+#[derive(Debug)]
+pub(crate) struct Layout {
+    pub(crate) dir: PathBuf,
+    pub(super) cluster: String,
+    /// `None`: the cluster runs without security.
+    key: Option<ClusterKey>,
+    /// The nodes that started the cluster, as all nodes have them in their configuration.
+    first: Vec<Member>,
+    /// The nodes to run.
+    pub(crate) members: Vec<Member>,
+    /// Ids of nodes with a configuration file of their own, by [`Layout::write_node_config`].
+    custom: BTreeSet<u64>,
+    /// Program of the nodes, if it is not this one. See [`Cluster::use_program`](crate::cluster::Cluster::use_program).
+    pub(crate) program: Option<PathBuf>,
+    /// Variables that the nodes get beside those of this process.
+    pub(crate) environment: Vec<(String, String)>,
+    /// Lock on `dir`. `None` for a temporary cluster.
+    _lock: Option<RealLock>,
+}
+
+/// A node of a layout.
+#[derive(Clone, Debug)]
+pub(crate) struct Member {
+    /// Number of the node in the directory. It is also its id in the cluster, unless the node [joins](Member::joins).
+    pub(crate) id: u64,
+    pub(super) http: u16,
+    /// Port for clients. In a copy for [`Layout::write_node_config`] it may be that of a proxy.
+    pub(crate) grpc: u16,
+    /// Port for the other nodes, likewise.
+    pub(crate) peer: u16,
+    pub(super) admin: u16,
+    pub(super) kafka: Option<u16>,
+    /// Services to run. `None`: all.
+    pub(crate) services: Option<Vec<String>>,
+    /// The node joins the running cluster, or has done so, and got its id from there.
+    pub(super) joins: bool,
+}
+
+impl Member {
+    pub(crate) fn http(&self) -> String {
+        address(self.http)
+    }
+    pub(crate) fn grpc(&self) -> String {
+        address(self.grpc)
+    }
+    pub(super) fn peer(&self) -> String {
+        address(self.peer)
+    }
+    pub(crate) fn admin(&self) -> String {
+        address(self.admin)
+    }
+    pub(super) fn kafka(&self) -> Option<String> {
+        self.kafka.map(address)
+    }
+
+    /// (port, purpose, flag that changes it).
+    fn ports(&self) -> impl Iterator<Item = (u16, &'static str, &'static str)> {
+        [
+            (self.http, "HTTP", "--http-port"),
+            (self.grpc, "gRPC", "--grpc-port"),
+            (self.peer, "other nodes", "--peer-port"),
+            (self.admin, "admin", "--admin-port"),
+        ]
+        .into_iter()
+        .chain(self.kafka.map(|port| (port, "Kafka", "--kafka-port")))
+    }
+}
+
+fn address(port: u16) -> String {
+    format!("127.0.0.1:{port}")
+}
+
+impl Layout {
+    /// Loads or creates the layout, checks that its ports are free, and writes `cluster.toml`.
+    pub(super) fn prepare(args: &Args) -> Result<Self, Failure> {
+        // Change nothing before the directory is known to be one of `corduroy up` that no process uses.
+        let saved = load(&args.data)?;
+        let args = &with_saved_ports(args, saved.as_ref());
+        let created = nodes::create(args)?;
+        check_distinct_ports(&created)?;
+        let lock = lock(&args.data)?;
+        let _nodes = lock_nodes(&args.data)?;
+        if !args.fresh {
+            check_program(args, saved.as_ref())?;
+            check_security(args, saved.is_some())?;
+        } else if saved.is_some() && !args.yes {
+            confirm(&format!("--fresh deletes the cluster in {} with all its records", args.data.display()))?;
+        }
+        let settings = saved.as_ref().map_or(String::new(), |saved| saved.settings.clone());
+        let (cluster, Nodes { first, members }) = match saved.filter(|_| !args.fresh) {
+            Some(saved) => (Some(saved.cluster_id.clone()), nodes::resume(args, &saved)?),
+            None => (None, Nodes { first: created.clone(), members: created }),
+        };
+        check_distinct_ports(&members)?;
+        check_unused_ports(&members)?;
+        if args.fresh {
+            delete_cluster(&args.data).map_err(|error| {
+                Failure::start(format!("cannot delete the cluster in {}: {error}", args.data.display()))
+            })?;
+        }
+        let is_secure = args.secure || key_of(&args.data).exists();
+        let key = is_secure.then(|| open_key(&args.data)).transpose()?;
+        let cluster = cluster_id(key.as_ref(), cluster);
+        let layout = Layout {
+            dir: args.data.clone(),
+            cluster,
+            key,
+            first,
+            members,
+            custom: BTreeSet::new(),
+            program: None,
+            environment: Vec::new(),
+            _lock: Some(lock),
+        };
+        layout.write(&settings)?;
+        Ok(layout)
+    }
+
+    /// Creates a temporary cluster in an empty directory, on unused ports. Without `services` the nodes run all.
+    /// `secure`: with a cluster key.
+    pub(crate) fn temporary(dir: PathBuf, nodes: u64, services: &[&str], secure: bool) -> Result<Self, Failure> {
+        let services =
+            Some(services.iter().map(|name| (*name).to_owned()).collect()).filter(|named: &Vec<_>| !named.is_empty());
+        let member = |id| {
+            let http = unused_port()?;
+            let grpc = unused_port()?;
+            let peer = unused_port()?;
+            let admin = unused_port()?;
+            Ok(Member { id, http, grpc, peer, admin, kafka: None, services: Clone::clone(&services), joins: false })
+        };
+        let members = (1..=nodes).map(member).collect::<Result<Vec<_>, Failure>>()?;
+        let key = secure.then(|| open_key(&dir)).transpose()?;
+        let cluster = cluster_id(key.as_ref(), None);
+        let layout = Layout {
+            dir,
+            cluster,
+            key,
+            first: members.clone(),
+            members,
+            custom: BTreeSet::new(),
+            program: None,
+            environment: Vec::new(),
+            _lock: None,
+        };
+        layout.write("")?;
+        Ok(layout)
+    }
+
+    /// Gives each node an unused port for Kafka clients. Returns the addresses.
+    pub(crate) fn add_kafka_ports(&mut self) -> Result<Vec<String>, Failure> {
+        for member in &mut self.members {
+            member.kafka = Some(unused_port()?);
+        }
+        Ok(self.members.iter().filter_map(Member::kafka).collect())
+    }
+
+    /// Path of the cluster key. `None`: the nodes run without security.
+    pub(crate) fn key_file(&self) -> Option<PathBuf> {
+        self.key.as_ref().map(|_| key_of(&self.dir))
+    }
+
+    /// Path of the credentials for commands on this machine.
+    pub(super) fn credentials_file(&self) -> PathBuf {
+        folder::credentials_of(&self.dir)
+    }
+
+    /// The addresses of all nodes for clients.
+    pub(super) fn addresses(&self) -> Addresses {
+        let all = |of: fn(&Member) -> String| self.members.iter().map(of).collect();
+        Addresses { grpc: all(Member::grpc), admin: all(Member::admin), http: all(Member::http) }
+    }
+
+    /// Credentials of the owner of the cluster key. `None`: the nodes run without security.
+    pub(crate) fn credentials(&self) -> Option<Credentials> {
+        self.key.as_ref().map(|key| key.credentials(self.addresses()))
+    }
+
+    /// Creates a client for the admin API of all nodes.
+    pub(crate) fn admin(&self, timeout: Duration) -> Result<Admin, Failure> {
+        Ok(match self.credentials() {
+            Some(credentials) => Admin::with_credentials(credentials, timeout)?,
+            None => Admin::new(self.members.iter().map(Member::admin), timeout)?,
+        })
+    }
+
+    /// Creates a client for the HTTP API of all nodes. Their loopback addresses have no encryption.
+    pub(crate) fn http_client(&self, credentials: Option<&Credentials>) -> Result<HttpClient, Failure> {
+        let nodes = self.members.iter().map(Member::http).collect();
+        match credentials {
+            Some(credentials) => HttpClient::with_credentials(nodes, credentials, false)
+                .map_err(|error| Failure::usage(error.to_string())),
+            None => Ok(HttpClient::new(nodes)),
+        }
+    }
+
+    /// Path of `cluster.toml`, which is also the configuration file of the nodes.
+    pub(crate) fn file(&self) -> PathBuf {
+        self.dir.join(FILE)
+    }
+
+    /// Writes a configuration file for one node, in which the nodes have the ports of `members`. The node still listens
+    /// on its own ports. Takes effect when the node starts.
+    pub(crate) fn write_node_config(&mut self, id: u64, members: &[Member]) -> Result<(), Failure> {
+        let file = config_of(&self.dir, id);
+        let written = folder::write(&file, &(cluster_toml(&self.cluster, "", members) + &listen_toml(self.member(id))));
+        written.map_err(|error| Failure::start(format!("cannot write {}: {error}", file.display())))?;
+        self.custom.insert(id);
+        Ok(())
+    }
+
+    /// Path of the configuration file of one node.
+    fn file_of(&self, member: &Member) -> PathBuf {
+        match member.joins || self.custom.contains(&member.id) {
+            true => config_of(&self.dir, member.id),
+            false => self.file(),
+        }
+    }
+
+    pub(crate) fn data_of(&self, member: &Member) -> PathBuf {
+        data_of(&self.dir, member.id)
+    }
+
+    pub(crate) fn log_of(&self, member: &Member) -> PathBuf {
+        log_of(&self.dir, member.id)
+    }
+
+    pub(crate) fn member(&self, id: u64) -> &Member {
+        self.members.iter().find(|member| member.id == id).expect("children are members")
+    }
+
+    /// The id of a node in the cluster. `None`: it has not joined yet.
+    pub(super) fn id_of(&self, member: &Member) -> Option<u64> {
+        if member.joins { identity_of(&self.dir, member.id).map(|identity| identity.node) } else { Some(member.id) }
+    }
+
+    /// Whether a node has left the cluster, according to [`Layout::mark_left`].
+    pub(super) fn has_left(&self, member: &Member) -> bool {
+        left_of(&self.dir, member.id).exists()
+    }
+
+    /// Records that a node has left the cluster. The next `corduroy up` does not start it.
+    pub(super) fn mark_left(&self, member: &Member) -> Result<(), Failure> {
+        folder::replace(&left_of(&self.dir, member.id), "This node has left the cluster. Its data can be deleted.\n")
+    }
+
+    /// The arguments that start one node.
+    pub(super) fn arguments(&self, member: &Member) -> Vec<OsString> {
+        let file = self.file_of(member).into_os_string();
+        let data = self.data_of(member).into_os_string();
+        let id = member.id.to_string().into();
+        let mut arguments: Vec<OsString> = vec!["node".into(), "--config".into(), file];
+        if !member.joins {
+            arguments.extend(["--id".into(), id]);
+        }
+        arguments.extend(["--data".into(), data]);
+        arguments.extend(member.kafka().into_iter().flat_map(|address| ["--listen-kafka".into(), address.into()]));
+        match self.key_file() {
+            Some(key) => arguments.extend(["--cluster-key".into(), key.into_os_string()]),
+            None => arguments.push("--insecure-dev".into()),
+        }
+        arguments
+    }
+
+    /// The flags with which commands connect to this cluster, each after a space. `found`: the credentials file that
+    /// commands use by default. It may be for another cluster.
+    pub(super) fn flags(&self, found: Option<&Path>, flag: &str, base: u16, of: impl Fn(&Member) -> String) -> String {
+        let own = self.key.as_ref().map(|_| self.credentials_file());
+        let credentials = match own.as_deref() {
+            own if own == found => String::new(),
+            Some(file) => format!(" --credentials {}", file.display()),
+            None => " --credentials none".to_owned(),
+        };
+        let is_found = |member: &Member| match folder::addresses_in(Path::new(super::DIR)) {
+            Some(here) => [here.grpc, here.admin].concat().contains(&of(member)),
+            None => member.id <= 3 && of(member) == address(base + member.id as u16),
+        };
+        // Credentials contain the addresses.
+        if own.is_some() || self.members.first().is_some_and(is_found) {
+            return credentials;
+        }
+        let addresses: Vec<String> = self.members.iter().map(of).collect();
+        format!("{credentials} {flag} {}", addresses.join(","))
+    }
+
+    /// Writes `cluster.toml`, and the configurations of the nodes that join. `settings`: those that its user has added.
+    fn write(&self, settings: &str) -> Result<(), Failure> {
+        let text = format!("{}\n{SETTINGS}{settings}", cluster_toml(&self.cluster, "", &self.first));
+        folder::replace(&self.file(), &text)?;
+        for member in self.members.iter().filter(|member| member.joins) {
+            let text = format!("{}\n# Settings in {FILE}:\n{settings}", self.joining_toml(member));
+            folder::replace(&config_of(&self.dir, member.id), &text)?;
+        }
+        Ok(())
+    }
+
+    /// The configuration of a node that joins, without the settings of all nodes.
+    fn joining_toml(&self, own: &Member) -> String {
+        let is_contact = |member: &&Member| member.id != own.id && self.id_of(member).is_some();
+        let mut contacts: Vec<String> = self.members.iter().filter(is_contact).map(Member::peer).collect();
+        if contacts.is_empty() {
+            // The only node that is left has joined long ago, and asks nobody. But the list must not be empty.
+            contacts.push(own.peer());
+        }
+        let services = own.services.as_ref().map_or(String::new(), |services| format!("services = {services:?}\n"));
+        let own_settings = format!("join = {contacts:?}\naddress = {:?}\n{services}", own.peer());
+        // The list of nodes says which services the others run.
+        cluster_toml(&self.cluster, &own_settings, &self.first) + &listen_toml(own)
+    }
+}
+
+/// The cluster id of the key. Without a key: the saved one, or else a new one.
+fn cluster_id(key: Option<&ClusterKey>, saved: Option<String>) -> String {
+    let of_key = key.map(|key| Uuid::from_bytes(key.cluster()).to_string());
+    of_key.or(saved).unwrap_or_else(|| Uuid::now_v7().to_string())
+}
+
+/// Completes the flags with the ports of the last run.
+fn with_saved_ports(args: &Args, saved: Option<&SavedCluster>) -> Args {
+    let first = saved.and_then(|saved| saved.nodes.first());
+    let base = |of: fn(&SavedNode) -> &str| first.and_then(|node| node.base_port(of));
+    Args {
+        http_port: args.http_port.or(base(|node| &node.http)),
+        grpc_port: args.grpc_port.or(base(|node| &node.grpc)),
+        peer_port: args.peer_port.or(base(|node| &node.peer)),
+        admin_port: args.admin_port.or(base(|node| &node.admin)),
+        ..args.clone()
+    }
+}
+
+/// Fails if the cluster is that of another program, which has other services.
+fn check_program(args: &Args, saved: Option<&SavedCluster>) -> Result<(), Failure> {
+    let Some(other) = saved.map(|saved| &saved.program).filter(|other| *other != program::name()) else {
+        return Ok(());
+    };
+    Err(Failure::usage(format!(
+        "{} holds a cluster of the program {other}: choose another --data, or use --fresh to delete the cluster and start \
+         a new one",
+        args.data.display()
+    )))
+}
+
+/// Refuses `--secure` for a cluster that has no key.
+fn check_security(args: &Args, has_cluster: bool) -> Result<(), Failure> {
+    if !args.secure || !has_cluster || key_of(&args.data).exists() {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "{} holds a cluster without security, and that cannot change: omit --secure, or choose another --data, or use \
+         --fresh to delete the cluster and start a new one",
+        args.data.display()
+    )))
+}
+
+/// The text of `cluster.toml`. `settings`: those of a node that has a file of its own.
+fn cluster_toml(cluster: &str, settings: &str, members: &[Member]) -> String {
+    let program = program::name();
+    let mut text = format!(
+        "# Written by `{program} up`, which resumes this cluster. `{program} node --config` can read it, too.\n\
+         cluster_id = {cluster:?}\n{settings}"
+    );
+    for member in members {
+        let (peer, grpc, http, admin) = (member.peer(), member.grpc(), member.http(), member.admin());
+        text += &format!(
+            "\n[[nodes]]\nid = {}\npeer = {peer:?}\ngrpc = {grpc:?}\nhttp = {http:?}\nadmin = {admin:?}\n",
+            member.id
+        );
+        if let Some(services) = &member.services {
+            text += &format!("services = {services:?}\n");
+        }
+    }
+    text
+}
+
+/// The addresses on which a node listens.
+fn listen_toml(member: &Member) -> String {
+    let (http, grpc, peer, admin) = (member.http(), member.grpc(), member.peer(), member.admin());
+    format!("\n[listen]\nhttp = {http:?}\ngrpc = {grpc:?}\npeer = {peer:?}\nadmin = {admin:?}\n")
+}
+
+/// A port on loopback that no other temporary cluster gets until this process ends.
+///
+/// # Errors
+/// No port is free.
+pub fn unused_port() -> Result<u16, Failure> {
+    reserve_ports(1).map_err(|error| Failure::start(format!("cannot choose a port: {error}")))
+}
+
+/// Fails if a port is assigned twice.
+fn check_distinct_ports(members: &[Member]) -> Result<(), Failure> {
+    let mut all: Vec<_> = members.iter().flat_map(|member| member.ports().map(|port| (port, member.id))).collect();
+    all.sort();
+    for pair in all.windows(2) {
+        let [((port, one, flag), a), ((same, other, _), b)] = pair else { continue };
+        if port == same {
+            return Err(Failure::usage(format!(
+                "port {port} is assigned twice, to node {a} ({one}) and to node {b} ({other}): choose another {flag}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a port is in use. The error lists all such ports.
+fn check_unused_ports(members: &[Member]) -> Result<(), Failure> {
+    let taken = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_err_and(|e| e.kind() == io::ErrorKind::AddrInUse);
+    let busy: Vec<String> = members
+        .iter()
+        .flat_map(|member| member.ports().map(|port| (member.id, port)))
+        .filter(|(_, (port, ..))| taken(*port))
+        .map(|(id, (port, purpose, flag))| format!("{port} (node {id}, {purpose}, {flag})"))
+        .collect();
+    match busy.as_slice() {
+        [] => Ok(()),
+        [one] => {
+            Err(Failure::start(format!("port {one} is in use by another process: stop it, or choose other ports")))
+        }
+        all => Err(Failure::start(format!(
+            "ports {} are in use by other processes: stop them, or choose other ports",
+            all.join(", ")
+        ))),
+    }
+}
+
+#[cfg(test)]
+#[path = "layout_tests.rs"]
+mod tests;
