@@ -4,12 +4,11 @@
 //!   an [`HttpClient`]. [`Requests`] is a whole command whose subcommands each become a request.
 //! - [`Output`] and [`Format`]: results for people or programs. [`Failure`] and [`exit`]: errors with exit codes.
 pub use crate::{
-    console_link::link as console_link,
+    commands::{console_link::link as console_link, up::Signals},
     exit::Failure,
     http_client::{Effect, HttpClient, HttpRequest, HttpResponse, RequestError, parse_address},
     output::{Format, Output, table},
     request::{HttpArgs, Request, Requests},
-    up::Signals,
 };
 
 /// Exit codes. `corduroy help exit-codes` explains them.

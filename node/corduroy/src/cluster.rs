@@ -1,14 +1,14 @@
 //! A temporary cluster of local processes, for tests and benchmarks. Its data is removed at the end.
-pub use crate::up::layout::unused_port;
+pub use crate::commands::up::layout::unused_port;
 
 use crate::{
-    exit::Failure,
-    http_client::HttpClient,
-    up::{
+    commands::up::{
         child::{Children, NodeExit},
         layout::{Layout, Member},
         wait,
     },
+    exit::Failure,
+    http_client::HttpClient,
 };
 use corduroy_client::{Admin, Client};
 use corduroy_log::Log;

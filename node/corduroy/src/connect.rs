@@ -1,8 +1,8 @@
 //! Flags that say how to connect to the cluster, and a check that their ports are the right ones.
 use crate::{
+    commands::up,
     exit::{self, Failure},
     http_client::{HttpClient, is_loopback, parse_address},
-    up,
 };
 use corduroy_client::{Admin, Client, Credentials};
 use corduroy_tls::{Addresses, ClusterKey, KeyError};

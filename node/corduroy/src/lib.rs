@@ -33,37 +33,7 @@ pub mod cli;
 pub mod cluster;
 mod commands;
 
-// One module for each command.
-mod access;
-mod append;
-mod audit;
-mod backup;
-mod cluster_key;
-#[cfg(feature = "shell")]
-mod completions;
-mod console_link;
-mod cursors;
-mod dead_letters;
-mod debug;
-mod diagnostics;
-mod dump;
-mod groups;
-mod inspect;
-#[cfg(feature = "shell")]
-mod man;
-mod members;
-mod new;
-mod node;
-mod read;
-mod rehearse;
-mod restore;
-mod status;
-mod timers;
-mod topics;
-mod up;
-mod why;
-
-// What they share.
+// What the commands share.
 mod connect;
 mod exit;
 mod http_client;
@@ -73,6 +43,8 @@ mod records;
 mod request;
 
 pub use app::{App, Plugin};
+#[doc(hidden)]
+pub use commands::new::NewProject;
 /// The log of a node, as [`Services::log`] and [`Node::log`] return it.
 pub use corduroy_log as log;
 #[cfg(feature = "testing")]
@@ -93,8 +65,6 @@ pub use corduroy_runtime::{
     },
     streams,
 };
-#[doc(hidden)]
-pub use new::NewProject;
 /// The runtime of handlers, effects and projections.
 pub use tokio;
 

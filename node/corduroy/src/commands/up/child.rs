@@ -4,8 +4,8 @@ use super::{
     layout::{Layout, Member},
 };
 use crate::{
+    commands::node::replacement,
     exit::{self, Failure},
-    node::replacement,
 };
 use futures::future::select_all;
 use rustix::process::{Pid, Signal, kill_process};

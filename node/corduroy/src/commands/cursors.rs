@@ -1,10 +1,10 @@
 //! `corduroy cursors`: lists, sets and deletes the committed offsets of consumers.
 use crate::{
     cli::block_on,
+    commands::read::Target,
     connect::GrpcArgs,
     exit::Failure,
     output::{Format, Output, confirm, table},
-    read::Target,
     records::rfc3339,
 };
 use corduroy_client::{Client, Cursor, Offsets, ReadOptions};

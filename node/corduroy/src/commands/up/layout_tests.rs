@@ -48,7 +48,7 @@ fn unknown_service_is_refused_before_anything_changes() {
     let services = Some(vec!["seats".into()]);
     let layout = Some("seats=1,2,3".into());
     for wrong in [Args { services, ..args(&data, 3) }, Args { layout, ..args(&data, 3) }] {
-        let text = crate::up::prepare(&Args { fresh: true, ..wrong }, &crate::App::new("corduroy"))
+        let text = crate::commands::up::prepare(&Args { fresh: true, ..wrong }, &crate::App::new("corduroy"))
             .expect_err("refused")
             .to_string();
         assert!(text.starts_with(r#"unknown service "seats". This program has no services"#), "{text}");

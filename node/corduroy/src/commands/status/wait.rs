@@ -1,9 +1,11 @@
 //! `corduroy status --wait`: waits until the cluster needs no attention.
 use super::reasons_not_ready;
 use crate::{
+    commands::{
+        members::{describe_moves, has_low_disk},
+        up::wait::ProgressLine,
+    },
     exit::{FAILED, Failure, UNREACHABLE},
-    members::{describe_moves, has_low_disk},
-    up::wait::ProgressLine,
 };
 use corduroy_client::{Admin, ClusterStatus, ServiceView};
 use corduroy_runtime::status::{ClusterReport, Finding};

@@ -11,7 +11,7 @@ use std::{
 };
 
 /// It is built and tested as an example of this crate.
-const MAIN: &str = include_str!("../examples/template.rs");
+const MAIN: &str = include_str!("../../examples/template.rs");
 /// Cargo refuses binaries with these names, or they are dependencies.
 const TAKEN: [&str; 10] =
     ["build", "corduroy", "deps", "examples", "incremental", "core", "serde", "std", "test", "tokio"];

@@ -5,11 +5,10 @@ mod retention;
 use self::retention::RetentionChange;
 use crate::{
     cli::block_on,
+    commands::{members::refusal, status::partitions_table},
     connect::AdminArgs,
     exit::Failure,
-    members::refusal,
     output::{Format, Output, confirm, count, show_size, table},
-    status::partitions_table,
 };
 use corduroy_client::{Admin, ClusterStatus, Error, NewTopic, PartitionView, Retention, TopicInfo};
 use corduroy_runtime::{program, status::Partition};

@@ -1,9 +1,9 @@
 //! `corduroy groups`: lists, describes, resets and deletes consumer groups.
 use crate::{
+    commands::read::Target,
     exit::Failure,
     moment::parse_time,
     output::Format,
-    read::Target,
     records::rfc3339,
     request::{self, HttpArgs, Request, cell, table},
 };

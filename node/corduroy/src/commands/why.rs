@@ -1,6 +1,6 @@
 //! `corduroy why`: the steps of a request in all services, as a tree.
 use crate::{
-    diagnostics::parse_since,
+    commands::diagnostics::parse_since,
     exit::Failure,
     output::{Format, field},
     request::{self, HttpArgs, Request},

@@ -1,6 +1,6 @@
 //! `corduroy read --group`: prints a share of the partitions, and commits what it has printed.
 use super::{Reader, Sink, StartPosition};
-use crate::{exit::Failure, up::Signals};
+use crate::{commands::up::Signals, exit::Failure};
 use corduroy_client::StartAt;
 use corduroy_runtime::program;
 use std::time::Duration;

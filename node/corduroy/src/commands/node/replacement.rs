@@ -1,5 +1,5 @@
 //! What to do with a node whose data is damaged or lost: let a new one take its place.
-use crate::{exit::halt_name, up::program_name};
+use crate::{commands::up::program_name, exit::halt_name};
 use corduroy_runtime::config::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, NodeConfig, PEER_PORT};
 use std::{net::SocketAddr, path::Path};
 

@@ -1,6 +1,6 @@
 //! Waits until a cluster is ready, and shows the progress on standard error.
 use super::layout::{Layout, Member};
-use crate::{exit::Failure, members::has_low_disk, output::table};
+use crate::{commands::members::has_low_disk, exit::Failure, output::table};
 use corduroy_client::{ClusterStatus, NodeView};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::{

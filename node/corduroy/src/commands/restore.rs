@@ -1,11 +1,13 @@
 //! `corduroy restore`: creates the first node of a new cluster from a backup, or from stopped nodes.
 use crate::{
-    backup::{parse_digest, progress},
     cli::block_on,
+    commands::{
+        backup::{parse_digest, progress},
+        up::program_name,
+    },
     exit::Failure,
     output::{Format, Output, count},
     records::rfc3339,
-    up::program_name,
 };
 use corduroy_log::{
     ClusterId, Env, Limits,

@@ -1,8 +1,8 @@
 //! `corduroy rehearse`: checks this build against a backup.
 use crate::{
     app::App,
-    backup::progress,
     cli::block_on,
+    commands::backup::progress,
     exit::Failure,
     output::{Format, Output, table},
 };

@@ -1,9 +1,9 @@
 //! `corduroy dump`: records from the data directory of a stopped node.
 use crate::{
     App,
+    commands::read::Target,
     exit::Failure,
     output::{Format, Output},
-    read::Target,
     records,
 };
 use corduroy_log::{

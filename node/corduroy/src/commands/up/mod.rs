@@ -10,11 +10,11 @@
 //! **Invariant**: no node outlives this process. The standard input of each node is a pipe, of which this process holds
 //! the other end. When this process ends, for any reason, the kernel closes the pipe and the node shuts down.
 
-pub(super) mod child;
+pub(crate) mod child;
 mod folder;
-pub(super) mod layout;
+pub(crate) mod layout;
 mod nodes;
-pub(super) mod wait;
+pub(crate) mod wait;
 
 pub(crate) use folder::addresses_in;
 
@@ -25,8 +25,8 @@ use self::{
 use crate::{
     App,
     cli::block_on,
+    commands::console_link,
     connect::default_credentials,
-    console_link,
     exit::{self, Failure},
     output::{Format, Output},
 };
@@ -309,7 +309,7 @@ async fn own_credentials(layout: &Layout) -> Result<Credentials, Failure> {
 }
 
 /// This program as it was typed, for commands that people can copy.
-pub(super) fn program_name() -> String {
+pub(crate) fn program_name() -> String {
     std::env::args_os().next().map_or_else(|| program::name().into(), |name| name.to_string_lossy().into_owned())
 }
 

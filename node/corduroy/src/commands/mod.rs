@@ -1,15 +1,41 @@
-//! The command line of a program: its subcommands, and its help.
+//! The command line of a program: its subcommands, one in each module, and its help.
 //!
 //! Addresses, credentials, timeout and format, and the flags of `node`, can also be set by environment variables (`--http`
 //! by `CORDUROY_HTTP`); the flag wins. Help texts are written for `corduroy`, and get the name of the program here.
-use crate::{
-    App, access, append, audit, backup,
-    cli::{Failure, Format, Requests, with_common_rules},
-    cluster_key, console_link, cursors, dead_letters, debug, diagnostics, dump, exit, groups, inspect, members, node,
-    read, rehearse, restore, status, timers, topics, up, why,
-};
+mod access;
+mod append;
+mod audit;
+mod backup;
+mod cluster_key;
 #[cfg(feature = "shell")]
-use crate::{completions, man};
+mod completions;
+pub(crate) mod console_link;
+mod cursors;
+mod dead_letters;
+mod debug;
+mod diagnostics;
+mod dump;
+mod groups;
+mod inspect;
+#[cfg(feature = "shell")]
+mod man;
+mod members;
+pub(crate) mod new;
+mod node;
+mod read;
+mod rehearse;
+mod restore;
+mod status;
+mod timers;
+mod topics;
+pub(crate) mod up;
+mod why;
+
+use crate::{
+    App,
+    cli::{Failure, Format, Requests, with_common_rules},
+    exit,
+};
 use clap::{
     ArgMatches, Args as _, Command,
     builder::{Resettable, StyledStr},

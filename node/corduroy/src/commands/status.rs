@@ -3,8 +3,8 @@ mod wait;
 
 use crate::{
     cli::block_on,
+    commands::diagnostics::show_findings,
     connect::AdminArgs,
-    diagnostics::show_findings,
     exit::Failure,
     http_client::url_of,
     output::{Format, Output, count, table},
