@@ -3,11 +3,12 @@ use crate::{
     address::NodeAddress,
     calls::Calls,
     id::{ClusterId, NodeId},
-    limits::{DiskTimeouts, Limits, MAX_MEMBERS, Timing},
+    limits::{Limits, MAX_MEMBERS},
     partition::MachineFactory,
     peer::PROTOCOL_MAX,
     refusals::ConnectionAudit,
     telemetry::Recorder,
+    timing::{DiskTimeouts, Timing},
 };
 use corduroy_proto::v1::ServiceBuild;
 use std::path::PathBuf;

@@ -16,7 +16,7 @@
 //! - [`offline`]: reads the records of a node that is not running.
 //! - [`world`]: disk, network, clock, randomness and tasks, for code that also runs in a simulation.
 
-// The modules, from the bottom up. Each uses only those above it in this list; a test keeps that.
+// Each module uses only those that are declared before it. A test checks that.
 
 // Values.
 mod id;
@@ -24,6 +24,8 @@ mod id;
 mod address;
 
 mod limits;
+
+mod timing;
 
 mod halt;
 
@@ -103,7 +105,7 @@ pub use self::{
     halt::Halt,
     id::{ClusterId, LogId, NodeId, Offset, PartitionId, Term, Vote},
     join::{JoinError, JoinRequest, join, saved_address},
-    limits::{DiskTimeouts, Limits, Timing},
+    limits::Limits,
     log::{Log, Member, MemberState, Readiness, Removal, Subscription, TopicSize},
     partition::{
         AppendOptions, CURSOR_NAME_BYTES, Expect, LimitUsage, Partition, PartitionInfo, PlacedBatch, ReadResult,
@@ -111,6 +113,7 @@ pub use self::{
     },
     producer::{ProducerId, ProducerStamp},
     refusals::{ConnectionAudit, ConnectionEvent},
+    timing::{DiskTimeouts, Timing},
     topic::{TOPIC_NAME_BYTES, Topic, check_name, check_topic_name},
     vitals::ClusterTime,
     world::Env,

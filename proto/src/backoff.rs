@@ -19,10 +19,6 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// For callers that look for a leader. The pauses are short, because a new leader can be found within milliseconds
-    /// of its election, and asking a node takes microseconds.
-    pub const LEADER_SEARCH: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
-
     /// Creates pauses from `first` to `longest`. None is shorter than `first`.
     pub const fn new(first: Duration, longest: Duration) -> Self {
         Backoff { first, longest, pause: first }

@@ -4,12 +4,9 @@ use crate::{
     client::{ATTEMPT_TIMEOUT, MAX_TIMEOUT},
     members::merge_services,
     pool::{Channel, Pool},
-    retry::{self, CallKind, NextStep, may_have_taken_effect},
+    retry::{self, CallKind, NextStep, PAUSES, may_have_taken_effect},
 };
-use corduroy_proto::{
-    Backoff,
-    v1::{self, admin_client::AdminClient},
-};
+use corduroy_proto::v1::{self, admin_client::AdminClient};
 use corduroy_tls::Credentials;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -500,7 +497,7 @@ impl Admin {
     {
         let deadline = Instant::now() + self.timeout;
         let endpoints = self.nodes.endpoints();
-        let mut backoff = Backoff::LEADER_SEARCH;
+        let mut backoff = PAUSES;
         let mut doubt = false;
         let mut answer = None;
         let mut attempts = 0..;

@@ -4,7 +4,7 @@ use crate::{
     leaders::LeaderSearches,
     pool::{self, Channel, Pool},
     producer_ids::{CallIds, ProducerIds},
-    retry::{self, CallKind, NextStep, may_have_taken_effect},
+    retry::{self, CallKind, NextStep, PAUSES, may_have_taken_effect},
     routes::{Leader, LostLeader, PartitionRoute, Routes, Topology},
 };
 use corduroy_proto::{
@@ -246,7 +246,7 @@ impl Client {
     /// Asks one node after the other about a topic. `None`: about the way to the nodes.
     async fn ask_any_node(&self, topic: Option<&str>) -> Result<Topology, Error> {
         let deadline = Instant::now() + self.timeout();
-        let mut backoff = Backoff::LEADER_SEARCH;
+        let mut backoff = PAUSES;
         let mut unknown = 0;
         let mut failures = 0;
         loop {
@@ -360,7 +360,7 @@ impl Client {
         let mut lost = None::<LostLeader>;
         let mut hint = None;
         let mut hints = 0;
-        let mut backoff = Backoff::LEADER_SEARCH;
+        let mut backoff = PAUSES;
         let mut node_error = None::<Error>;
         let mut doubt = false;
         loop {
@@ -541,7 +541,7 @@ impl<'a> NodeSelector<'a> {
             leader_tried: false,
             failures: 0,
             unknown_topic: 0,
-            backoff: Backoff::LEADER_SEARCH,
+            backoff: PAUSES,
             node_error: None,
         }
     }

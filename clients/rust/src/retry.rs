@@ -3,6 +3,10 @@ use crate::Error;
 use corduroy_proto::Backoff;
 use std::time::Duration;
 
+/// Pauses between the attempts of a call. They are short, because a new leader can be found within milliseconds of its election,
+/// and asking a node takes microseconds.
+pub(crate) const PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
+
 /// Whether a call can be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallKind {
@@ -80,7 +84,7 @@ pub(crate) fn next_step(error: &Error, kind: CallKind, asked: &str) -> NextStep 
 /// Returns the pause between two rounds of a leader search that has run for `asked_for`. It starts short, because most
 /// elections end soon, and stays a small part of the time that has passed.
 pub(crate) fn between_rounds(asked_for: Duration) -> Duration {
-    jittered(Backoff::LEADER_SEARCH.limit(asked_for / 16))
+    jittered(PAUSES.limit(asked_for / 16))
 }
 
 /// The next pause between attempts.

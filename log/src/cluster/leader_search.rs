@@ -3,6 +3,10 @@ use crate::id::NodeId;
 use corduroy_proto::Backoff;
 use std::time::Duration;
 
+/// Pauses between the attempts of a call. They are short, because a new leader can be found within milliseconds of its election,
+/// and asking a node takes microseconds.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
+
 /// The attempts of one call: which node to ask next, how long to pause, and whether an attempt may have taken effect.
 ///
 /// It follows the hint of the last answer. Without one, it alternates between the leader that this node knows and the
@@ -24,7 +28,7 @@ pub struct LeaderSearch {
 impl LeaderSearch {
     /// Begins a search at the node `first`, or else at the known leader.
     pub fn new(first: Option<NodeId>) -> Self {
-        let backoff = Backoff::LEADER_SEARCH;
+        let backoff = PAUSES;
         LeaderSearch { failures: 0, turns: 0, backoff, hint: first, last: None, last_round: Vec::new(), doubt: None }
     }
 

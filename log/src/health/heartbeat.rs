@@ -25,9 +25,9 @@
 use crate::{
     cluster::HostedPartitions,
     id::{NodeId, PartitionId, Vote},
-    limits::Timing,
     partition::Partition,
     peer::Peers,
+    timing::Timing,
     vitals::Vitals,
     world::{InstantOf, World},
 };

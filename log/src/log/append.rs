@@ -12,7 +12,7 @@ use corduroy_proto::{Ack, NewRecord, partition_for_batch};
 impl<W: World> Log<W> {
     /// Appends records to a topic, as one batch. Works on every node: it finds the leader, and tries again if there is
     /// none, if too much is in flight or an answer is lost, for up to
-    /// [`Timing::append_timeout`](crate::limits::Timing::append_timeout). The records are appended once.
+    /// [`Timing::append_timeout`](crate::timing::Timing::append_timeout). The records are appended once.
     ///
     /// The keys select the partition ([`partition_for_key`](crate::partition_for_key)). Without a key it is partition 0. To
     /// choose it yourself, use [`Log::append_to`].

@@ -19,7 +19,7 @@
 use super::{Core, Partition};
 use crate::{
     id::{LogId, NodeId, PartitionId, Term, Vote},
-    limits::Timing,
+    timing::Timing,
     vitals::{Contact, PeerTimes},
     world::{InstantOf, World},
 };

@@ -1,6 +1,6 @@
 //! openraft's settings.
 use super::RaftConfig;
-use crate::limits::{APPEND_ENTRIES, Timing};
+use crate::{limits::APPEND_ENTRIES, timing::Timing};
 use openraft::SnapshotPolicy;
 use std::{sync::Arc, time::Duration};
 

@@ -7,10 +7,11 @@ use crate::{
     cluster::Members,
     config::Config,
     id::ClusterId,
-    limits::{DiskTimeouts, Limits},
+    limits::Limits,
     peer::{PROTOCOL, PROTOCOL_MAX, connect},
     refusals::WARNING_INTERVAL,
     testing::{Sim, SimWorld},
+    timing::DiskTimeouts,
     wal::{Identity, Wal, WalOptions},
     world::{Net as _, Purpose},
 };

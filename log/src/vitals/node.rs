@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     id::NodeId,
-    limits::DiskTimeouts,
     telemetry::Telemetry,
+    timing::DiskTimeouts,
     vitals::Voters,
     wal::{DiskSpace, Space, Wal},
     world::{Clock, InstantOf, World},

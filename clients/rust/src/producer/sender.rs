@@ -7,7 +7,7 @@ use super::{
 use crate::{
     Client, Error,
     client::SILENCE_LIMIT,
-    retry::{self, CallKind, NextStep},
+    retry::{self, CallKind, NextStep, PAUSES},
     routes::{Leader, LostLeader},
 };
 use corduroy_proto::{
@@ -77,7 +77,7 @@ impl PartitionSender {
             hint: None,
             hints: 0,
             failures: 0,
-            backoff: Backoff::LEADER_SEARCH,
+            backoff: PAUSES,
         }
     }
 

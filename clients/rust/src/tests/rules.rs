@@ -2,9 +2,8 @@
 use super::script::status;
 use crate::{
     Error, partition_for_key,
-    retry::{self, CallKind, NextStep, between_rounds, next_step},
+    retry::{self, CallKind, NextStep, PAUSES, between_rounds, next_step},
 };
-use corduroy_proto::Backoff;
 use std::time::Duration;
 use tonic::{Code, Status};
 
@@ -73,7 +72,7 @@ fn status_without_details_is_a_lost_connection() {
 
 #[test]
 fn backoff_grows_to_its_limit() {
-    let mut backoff = Backoff::LEADER_SEARCH;
+    let mut backoff = PAUSES;
     let pauses: Vec<Duration> = (0..20).map(|_| retry::pause(&mut backoff)).collect();
     assert!(pauses[0] <= Duration::from_millis(2));
     assert!(pauses.iter().all(|pause| *pause <= Duration::from_millis(50)));

@@ -32,11 +32,10 @@ pub(crate) use self::{coordinator::summary, offsets::ResetTo};
 
 use self::call_ids::{OpenCall, SentCalls};
 use corduroy_log::{
-    LimitUsage, Log, LogError, NewTopic, check_cursor_name,
+    LeaderSearch, LimitUsage, Log, LogError, NewTopic, check_cursor_name,
     world::{RealWorld, World},
 };
 use corduroy_proto::{
-    Backoff,
     groups::{Group, GroupAnswer, GroupCall, GroupSummary, Verdict, group_call::Action},
     runtime::{ServiceCall, service_call::What},
 };
@@ -146,7 +145,8 @@ impl<W: World> Groups<W> {
 
             let open = (!is_read).then(|| self.mailbox.sent.begin());
             let began = W::now();
-            let mut backoff = Backoff::LEADER_SEARCH;
+            // Only its pauses are used. An attempt goes to the known leader, because its id contains the term of that leader.
+            let mut search = LeaderSearch::new(None);
             loop {
                 match W::timeout(ATTEMPT_TIMEOUT, self.attempt(call, open.as_ref()))
                     .await
@@ -157,7 +157,7 @@ impl<W: World> Groups<W> {
                     Err(why) if began.elapsed() >= CALL_TIMEOUT => {
                         return Err(LogError::Unavailable(format!("the coordinator of groups: {why}")).into());
                     }
-                    Err(_) => W::sleep(backoff.next_pause()).await,
+                    Err(_) => W::sleep(search.failed(None)).await,
                 }
             }
         })

@@ -1,7 +1,7 @@
 //! A whole node: when it writes and removes checkpoints, and how its next start uses them.
 use super::*;
 use crate::{
-    Config, Consistency, Log, LogError, NewTopic, Partition, address::NodeAddress, limits::Timing, world::Env,
+    Config, Consistency, Log, LogError, NewTopic, Partition, address::NodeAddress, timing::Timing, world::Env,
 };
 use futures::StreamExt as _;
 
