@@ -40,7 +40,7 @@ fn fuzz_corpus_passes_every_target() {
 
 #[test]
 fn fuzz_targets_match_fuzzers_and_corpora() {
-    // `tests/processes/tests/fuzz_corpus.rs` tests the targets of the services.
+    // `tests/repository/fuzz_corpus.rs` tests the targets of the services.
     let is_ours = |name: &String| {
         let text = fs::read_to_string(folder("fuzz_targets").join(name)).unwrap();
         text.contains("corduroy_log::testing::fuzz::")

@@ -1,4 +1,4 @@
-//! A newcomer without a cluster. `tests/tests/join.rs` has the tests with one.
+//! A newcomer without a cluster. `tests/simulation/join.rs` has the tests with one.
 use super::*;
 use crate::testing::{Sim, SimWorld};
 

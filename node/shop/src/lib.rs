@@ -12,7 +12,7 @@
 //!
 //! In the folder of a service:
 //!
-//! - `rules`: what it decides. Pure: no tasks, clocks, disks, networks or HTTP (`tests/tests/tidy.rs` checks it).
+//! - `rules`: what it decides. Pure: no tasks, clocks, disks, networks or HTTP (`tests/repository/tidy.rs` checks it).
 //! - `http`: its routes and their handlers.
 //! - `page`: its page in the console. `command`: its subcommand.
 //!

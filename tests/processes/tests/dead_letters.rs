@@ -1,7 +1,6 @@
 //! Dead letters, and the reports of errors: when the only node of a service is dead for a while, and when a service has
 //! a defect.
 mod crashed_loop;
-mod sessions;
 
 use crate::harness::{Cluster, HttpClient, http_get, wait_until};
 use corduroy_client::{Error, NewRecord};

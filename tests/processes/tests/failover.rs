@@ -1,5 +1,5 @@
 //! How leadership moves between real processes when a leader is killed or stopped. Its return takes seconds, so
-//! `tests/tests/failover.rs` checks that in virtual time.
+//! `tests/simulation/failover.rs` checks that in virtual time.
 //!
 //! The tests print how long nothing was acknowledged (`-- --nocapture`), but set no limit. Log lines of the nodes show
 //! that leadership did not move because of a timeout.

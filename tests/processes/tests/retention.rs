@@ -1,7 +1,6 @@
 //! Retention on real nodes: the size of their directories, and what each kind of reader is told about deleted records.
 //!
-//! `tests/tests/retention.rs` has the cases with power cuts and damaged files.
-mod services;
+//! `tests/simulation/retention.rs` has the cases with power cuts and damaged files.
 
 use crate::{
     harness::{CORDUROY, Cluster, HttpClient, TEST_TIMEOUT},

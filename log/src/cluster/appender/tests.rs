@@ -1,4 +1,4 @@
-//! The parts of forwarding that need no cluster. `tests/tests/forwarding.rs` has the rest.
+//! The parts of forwarding that need no cluster. `tests/simulation/forwarding.rs` has the rest.
 use super::*;
 use crate::{
     error::{FreeSpace, Scope},

@@ -1,4 +1,4 @@
-//! Leaders without a majority. `tests/tests/appends.rs` has the tests that need only the public API.
+//! Leaders without a majority. `tests/simulation/appends.rs` has the tests that need only the public API.
 use super::*;
 use crate::{
     Log, NewTopic,

@@ -1,5 +1,5 @@
 //! Backups and restores, in virtual time.
-use crate::retention::{
+use crate::simulation::retention::{
     BY_SIZE, LISTENER, SECOND, TABLE, TOPIC, append, bounds, check_records, id_of, retaining, start, wait_until,
 };
 use corduroy_log::{

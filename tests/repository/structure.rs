@@ -1,5 +1,5 @@
 //! Checks what may depend on what: the shop is only a user of the rest, the log needs no HTTP, and modules form layers.
-use crate::tidy::Repository;
+use super::tidy::Repository;
 use std::{collections::BTreeSet, process::Command};
 
 /// All crates that are built for some packages, or for their tests.

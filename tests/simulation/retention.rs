@@ -352,7 +352,7 @@ fn key_index_forgets_deleted_records_also_after_a_restore() {
         assert_eq!(append_new(&cluster, "key-1").await, Ok(3));
         assert_eq!(append_new(&cluster, "new").await, Ok(4));
 
-        let (restored, _) = cluster.restore(1, crate::backup::own_directory(), &[]).await.unwrap();
+        let (restored, _) = cluster.restore(1, crate::simulation::backup::own_directory(), &[]).await.unwrap();
         restored.start().await;
         assert_eq!(bounds(&restored, 1, TOPIC), 2..5);
         assert!(matches!(append_new(&restored, "key-2").await, Err(LogError::KeyMismatch { .. })));
@@ -473,7 +473,7 @@ fn keys_of_deleted_records_leave_the_checkpoints_of_a_full_disk() {
         };
         wait_until(&sim, "20,000 keys of 24 bytes are gone", || (1..120_000).contains(&checkpoints())).await;
         sim.set_disk_capacity(1, None);
-        let (restored, _) = cluster.restore(1, crate::backup::own_directory(), &[]).await.unwrap();
+        let (restored, _) = cluster.restore(1, crate::simulation::backup::own_directory(), &[]).await.unwrap();
         restored.start().await;
         assert_eq!(bounds(&restored, 1, TOPIC).end, 20_001);
     });

@@ -1,5 +1,5 @@
 //! Commits and refusals take bounded space, and their removal changes nothing that a reader or a machine sees. In virtual time.
-use crate::{
+use crate::simulation::{
     backup::{VAULT, listen, listened, own_directory, restore},
     repair::both_directories,
     retention::{

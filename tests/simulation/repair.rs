@@ -1,6 +1,6 @@
 //! Corruption on the disks of running and starting nodes, in virtual time.
-use crate::backup::own_directory;
-use crate::retention::{
+use crate::simulation::backup::own_directory;
+use crate::simulation::retention::{
     BY_SIZE, SECOND, TOPIC, adjust, append, bounds, check_records, damage_checkpoints, files, id_of, record, retaining,
     wait_until,
 };
@@ -280,7 +280,7 @@ fn restore_ends_a_log_before_its_damage_only_if_asked() {
 fn damaged_event_of_the_map_stops_neither_dump_nor_restore() {
     let sim = Sim::seed(24);
     sim.run(async {
-        let cluster = crate::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        let cluster = crate::simulation::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
         append(&cluster, TOPIC, 0..RECORDS).await;
         wait_until(&sim, "both logs have a checkpoint", || files(&sim, 1, "ckpt").len() >= 2).await;
         cluster.kill(1);
@@ -319,7 +319,7 @@ fn damaged_header_of_a_cold_file_stops_neither_dump_nor_restore() {
     for offset in [0, 40, 64, 90] {
         let sim = Sim::seed(25);
         sim.run(async {
-            let cluster = crate::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+            let cluster = crate::simulation::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
             let cold = relocate(&cluster).await;
             cluster.kill(1);
             sim.corrupt_file(1, &cold, Corruption::FlipBit { offset, bit: 1 }).unwrap();
@@ -334,7 +334,7 @@ fn damaged_segment_headers_stop_neither_dump_nor_restore() {
     for has_gaps in [false, true] {
         let sim = Sim::seed(27);
         sim.run(async {
-            let cluster = crate::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+            let cluster = crate::simulation::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
             match has_gaps {
                 true => drop(relocate(&cluster).await),
                 false => append(&cluster, TOPIC, 0..5).await,
@@ -355,7 +355,7 @@ fn lost_segment_stops_only_the_topics_that_need_it() {
     for damage in [Corruption::FileLost, Corruption::Truncated { len: 10 }, Corruption::Truncated { len: 9000 }] {
         let sim = Sim::seed(28);
         sim.run(async {
-            let cluster = crate::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+            let cluster = crate::simulation::retention::start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
             cluster.create_topic(NewTopic::new("other", 1)).await.unwrap();
             append(&cluster, TOPIC, 0..5).await;
             append(&cluster, "other", 0..RECORDS).await;
@@ -382,7 +382,7 @@ fn restore_takes_a_damaged_or_lost_file_from_another_directory() {
     for case in ["same base", "no base", "cold file"] {
         let sim = Sim::seed(26);
         sim.run(async {
-            let cluster = crate::retention::start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
+            let cluster = crate::simulation::retention::start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
             let id = id_of(&cluster, TOPIC);
             let cold = relocate(&cluster).await;
             append(&cluster, TOPIC, 5..RECORDS).await;

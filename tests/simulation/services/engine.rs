@@ -1,6 +1,6 @@
 //! Services while leaders change, in simulated clusters: every command takes effect once and has one answer, every
 //! event of another service takes effect once, every timer fires once, and all replicas have the same state.
-use crate::checkout_simulation::run_seeds;
+use super::checkouts::run_seeds;
 use bytes::Bytes;
 use corduroy_log::{
     AccessGrant, Calls, CommandBatch, Halt, NewRecord, NewTopic, NodeId,

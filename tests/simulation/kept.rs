@@ -1,5 +1,5 @@
 //! A record stays for as long as its retention promises, and a commit until the next one. In virtual time.
-use crate::{
+use crate::simulation::{
     backup::{VAULT, restore},
     retention::{SECOND, TOPIC, append, bounds, fill_disk, record, retaining, start, wait_until},
 };

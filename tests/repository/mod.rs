@@ -1,0 +1,5 @@
+//! Checks of the files of this repository: its layers, its documents, and the inputs that fuzzers have found.
+mod coverage;
+mod fuzz_corpus;
+mod structure;
+mod tidy;

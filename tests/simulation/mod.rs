@@ -1,0 +1,21 @@
+//! Clusters in virtual time, with simulated disks, networks and clocks. `services` has the tests above the log.
+mod access;
+mod appends;
+mod backup;
+mod command_batches;
+mod compaction;
+mod disks;
+mod failover;
+mod forwarding;
+mod isolation;
+mod join;
+mod kept;
+mod members;
+mod quiet;
+mod repair;
+mod retention;
+mod services;
+mod simulator;
+mod versions;
+mod views;
+mod wal;

@@ -1,0 +1,11 @@
+//! Services on simulated clusters: the engine that runs them, and those of the shop.
+mod activities;
+mod checkout_replicas;
+mod checkouts;
+mod engine;
+mod log_time;
+mod retention;
+mod sessions;
+mod state_tables;
+mod versions;
+mod void_before_hold;
