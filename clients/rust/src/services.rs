@@ -56,7 +56,7 @@ impl Services {
     /// `Refused`: with the name that the service gives, `malformed`, or `unknown-topic`. Access is denied unless the service has
     /// declared the command public. See also [`Services`].
     pub async fn send<C: Contract>(&self, key: &str, command: &C::Command) -> Result<C::Reply, Error> {
-        let command = command.to_stored_checked().map_err(Error::Invalid)?.into();
+        let command = command.to_stored_checked().map_err(|why| Error::Invalid(why.to_string()))?.into();
         let message = SendCommandRequest { service: C::NAME.into(), key: key.into(), command };
         let send = |channel, request| async move { aggregates(channel).send_command(request).await };
         let idempotency_key = self.key.clone().unwrap_or_else(|| Uuid::now_v7().to_string());

@@ -59,9 +59,9 @@ pub use corduroy_runtime::{
     http::{self, Caller, Json, Problem, ProblemKind, Routes},
     program, projection, prost, schemars,
     service::{
-        self, Aggregate, At, Contract, Decide, Effect, EffectError, EffectResult, Head, IndexKey, IndexQuery, Input,
-        Job, Origin, Page, Raw, Received, Recipients, Refusal, Service, Sources, Storable, Timestamp, Unreadable,
-        contract, protobuf,
+        self, Aggregate, At, CodecError, Contract, Decide, Effect, EffectError, EffectResult, Head, IndexKey,
+        IndexQuery, Input, Job, Origin, Page, Raw, Received, Recipients, Refusal, Service, Sources, Storable,
+        Timestamp, Unreadable, contract, protobuf,
     },
     streams,
 };

@@ -26,7 +26,35 @@ mod tests;
 pub use prost;
 
 use serde::{Serialize, de::DeserializeOwned};
-use std::{any::type_name, fmt::Debug};
+use std::{
+    any::type_name,
+    error::Error,
+    fmt::{self, Debug, Display},
+};
+
+/// A value cannot be stored, or stored bytes are no value of the expected type. Trying again does not help.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CodecError(String);
+
+impl CodecError {
+    /// Creates an error from a text for people, or from another error.
+    pub fn new(why: impl Display) -> Self {
+        CodecError(why.to_string())
+    }
+
+    /// Puts a text before the reason, such as the name of the value.
+    pub fn context(self, what: impl Display) -> Self {
+        CodecError(format!("{what}: {self}"))
+    }
+}
+
+impl Display for CodecError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Error for CodecError {}
 
 /// The name of a service, and the types of its messages. Implement it with [`contract!`].
 #[diagnostic::on_unimplemented(
@@ -48,7 +76,7 @@ pub trait Contract: 'static {
     ///
     /// # Errors
     /// As [`Storable::from_stored`].
-    fn read_event(bytes: &[u8]) -> Result<Self::Event, String> {
+    fn read_event(bytes: &[u8]) -> Result<Self::Event, CodecError> {
         Self::Event::from_stored(bytes)
     }
 }
@@ -74,7 +102,7 @@ macro_rules! contract {
             type State = $state;
             type Reply = $reply;
 
-            $(fn read_event(bytes: &[u8]) -> ::std::result::Result<$event, String> {
+            $(fn read_event(bytes: &[u8]) -> ::std::result::Result<$event, $crate::CodecError> {
                 let earlier = |why| $crate::Storable::from_stored(bytes).map($upcast).map_err(|_| why);
                 <$event as $crate::Storable>::from_stored(bytes).or_else(earlier)
             })?
@@ -88,7 +116,7 @@ macro_rules! contract {
             type State = <$contract as $crate::Contract>::State;
             type Reply = <$contract as $crate::Contract>::Reply;
 
-            fn read_event(bytes: &[u8]) -> ::std::result::Result<Self::Event, String> {
+            fn read_event(bytes: &[u8]) -> ::std::result::Result<Self::Event, $crate::CodecError> {
                 <$contract as $crate::Contract>::read_event(bytes)
             }
         }
@@ -108,20 +136,20 @@ pub trait Storable: Clone + Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// The format cannot express the value. The text says why.
-    fn to_stored(&self) -> Result<Vec<u8>, String>;
+    fn to_stored(&self) -> Result<Vec<u8>, CodecError>;
 
     /// Decodes a value.
     ///
     /// # Errors
     /// The bytes are no value of this type. The text names the field.
-    fn from_stored(bytes: &[u8]) -> Result<Self, String>;
+    fn from_stored(bytes: &[u8]) -> Result<Self, CodecError>;
 
     /// Decodes a state or a reply from a node that may run an older build. Missing fields of a struct get their values from
     /// [`Default`]. Nested structs need `#[serde(default)]` for that.
     ///
     /// # Errors
     /// As [`Storable::from_stored`].
-    fn from_answer(bytes: &[u8]) -> Result<Self, String>
+    fn from_answer(bytes: &[u8]) -> Result<Self, CodecError>
     where
         Self: Default,
     {
@@ -133,26 +161,28 @@ pub trait Storable: Clone + Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// It cannot be stored. The text names the type, and says why.
-    fn to_stored_checked(&self) -> Result<Vec<u8>, String> {
+    fn to_stored_checked(&self) -> Result<Vec<u8>, CodecError> {
         let check = |bytes: Vec<u8>| {
-            let unreadable = |why| format!("it cannot be read again: {why}");
+            let unreadable = |why: CodecError| why.context("it cannot be read again");
             let is_same = Self::IS_LOSSLESS || Self::from_stored(&bytes).map_err(unreadable)?.to_stored()? == bytes;
-            if is_same { Ok(bytes) } else { Err("it is another value when it is read again".to_owned()) }
+            if is_same { Ok(bytes) } else { Err(CodecError::new("it is another value when it is read again")) }
         };
-        self.to_stored().and_then(check).map_err(|why| format!("cannot store a {}: {why}", type_name::<Self>()))
+        self.to_stored()
+            .and_then(check)
+            .map_err(|why| why.context(format_args!("cannot store a {}", type_name::<Self>())))
     }
 }
 
 impl<T: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static> Storable for T {
-    fn to_stored(&self) -> Result<Vec<u8>, String> {
-        json::to_vec(self).map_err(|error| error.to_string())
+    fn to_stored(&self) -> Result<Vec<u8>, CodecError> {
+        json::to_vec(self).map_err(CodecError::new)
     }
 
-    fn from_stored(bytes: &[u8]) -> Result<Self, String> {
+    fn from_stored(bytes: &[u8]) -> Result<Self, CodecError> {
         serde_json::from_slice(bytes).map_err(|error| {
             // Only now, because to track the path copies the name of every field.
             let again = serde_path_to_error::deserialize::<_, Self>(&mut serde_json::Deserializer::from_slice(bytes));
-            again.err().map_or_else(|| error.to_string(), |with_path| with_path.to_string())
+            again.err().map_or_else(|| CodecError::new(error), CodecError::new)
         })
     }
 }
@@ -162,11 +192,11 @@ impl<T: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static> St
 pub struct Raw(pub Vec<u8>);
 
 impl Storable for Raw {
-    fn to_stored(&self) -> Result<Vec<u8>, String> {
+    fn to_stored(&self) -> Result<Vec<u8>, CodecError> {
         Ok(self.0.clone())
     }
 
-    fn from_stored(bytes: &[u8]) -> Result<Self, String> {
+    fn from_stored(bytes: &[u8]) -> Result<Self, CodecError> {
         Ok(Raw(bytes.into()))
     }
 }
@@ -180,12 +210,12 @@ macro_rules! protobuf {
         impl $crate::Storable for $message {
             const IS_LOSSLESS: bool = true;
 
-            fn to_stored(&self) -> ::std::result::Result<Vec<u8>, String> {
+            fn to_stored(&self) -> ::std::result::Result<Vec<u8>, $crate::CodecError> {
                 Ok($crate::prost::Message::encode_to_vec(self))
             }
 
-            fn from_stored(bytes: &[u8]) -> ::std::result::Result<Self, String> {
-                $crate::prost::Message::decode(bytes).map_err(|error| error.to_string())
+            fn from_stored(bytes: &[u8]) -> ::std::result::Result<Self, $crate::CodecError> {
+                $crate::prost::Message::decode(bytes).map_err($crate::CodecError::new)
             }
         }
     )+};

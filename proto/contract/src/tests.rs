@@ -65,13 +65,13 @@ fn value_that_would_be_lost_is_refused_with_the_reason() {
         (Shape::Forgetful { count: 1 }.to_stored_checked(), "another value"),
         (nested.to_stored_checked(), "recursion limit"),
     ] {
-        assert!(result.as_ref().is_err_and(|error| error.contains(reason)), "{reason}: {result:?}");
+        assert!(result.as_ref().is_err_and(|error| error.to_string().contains(reason)), "{reason}: {result:?}");
     }
 }
 
 #[test]
 fn error_of_decoding_names_the_field() {
     let error = Shape::from_stored(br#"{"Price":{"amount":"ten"}}"#).expect_err("no number");
-    assert!(error.starts_with("Price.amount: invalid type"), "{error}");
+    assert!(error.to_string().starts_with("Price.amount: invalid type"), "{error}");
     assert!(u8::from_stored(b"1 2").is_err());
 }

@@ -1,5 +1,5 @@
 //! Two builds of a service side by side, in virtual time (R59, R60).
-use corduroy::{App, Storable as _};
+use corduroy::{App, CodecError, Storable as _};
 use corduroy_log::{Consistency, Halt, NodeId, Retention, RetentionDelay, testing::rounds};
 use corduroy_runtime::{
     config::{ServiceConfig, StateLimits},
@@ -55,7 +55,7 @@ impl<const BUILD: u32> Aggregate for Sums<BUILD> {
     }
 
     /// The count depends on the entry at which a replica migrates.
-    fn migrate(version: u32, stored: &[u8]) -> Result<Fields, String> {
+    fn migrate(version: u32, stored: &[u8]) -> Result<Fields, CodecError> {
         Ok(Fields::from_stored(stored)?.into_iter().chain([("count".into(), 100 * u64::from(version))]).collect())
     }
 

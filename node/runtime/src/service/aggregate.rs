@@ -1,5 +1,5 @@
 //! The usual kind of service: each decision is about one aggregate.
-use super::{At, Contract, Decide, Head, IndexKey, Input, Refusal, Service, Sources, Storable as _};
+use super::{At, CodecError, Contract, Decide, Head, IndexKey, Input, Refusal, Service, Sources, Storable as _};
 
 /// The rules for one aggregate, such as a seat or an account. The [module](super) has an example.
 ///
@@ -37,7 +37,7 @@ pub trait Aggregate: Contract<Reply: From<<Self as Contract>::State>> + Send + S
     }
 
     /// See [`Service::migrate`].
-    fn migrate(_version: u32, stored: &[u8]) -> Result<Self::State, String> {
+    fn migrate(_version: u32, stored: &[u8]) -> Result<Self::State, CodecError> {
         Self::State::from_stored(stored)
     }
 
@@ -93,7 +93,7 @@ impl<A: Aggregate> Service for A {
         }
     }
 
-    fn migrate(version: u32, stored: &[u8]) -> Result<A::State, String> {
+    fn migrate(version: u32, stored: &[u8]) -> Result<A::State, CodecError> {
         <A as Aggregate>::migrate(version, stored)
     }
 

@@ -1,7 +1,7 @@
 //! What a decision can do.
 use super::{
-    Effect, EventPosition, Head, Origin, Place, Refusal, Service, Storable, check_unchanged, checked, effect, schedule,
-    state::State,
+    CodecError, Effect, EventPosition, Head, Origin, Place, Refusal, Service, Storable, check_unchanged, checked,
+    effect, schedule, state::State,
 };
 use bytes::Bytes;
 use corduroy_log::Timestamp;
@@ -112,7 +112,7 @@ pub struct Decide<'a, S: Service> {
     pub(crate) key: &'a str,
     pub(crate) origin: Origin<'a>,
     /// Why a message of this decision cannot be stored.
-    pub(crate) unstorable: Option<String>,
+    pub(crate) unstorable: Option<CodecError>,
     /// Each with the key of its aggregate.
     pub(crate) events: Vec<(String, S::Event)>,
     pub(crate) outcome: Outcome,

@@ -1,5 +1,5 @@
 //! Calls [`Service::decide`], and contains its panics.
-use super::{Decide, Fault, Head, Input, Outcome, Place, Refusal, Service, Ticket, encoded, state::State};
+use super::{CodecError, Decide, Fault, Head, Input, Outcome, Place, Refusal, Service, Ticket, encoded, state::State};
 use corduroy_log::{NewRecord, Timestamp, world::panic_message};
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -25,7 +25,7 @@ pub(crate) struct Decision {
     pub outcome: Outcome,
     pub refusal: Option<Refusal>,
     /// Why one of its messages cannot be stored. Then nothing else of it counts.
-    pub unstorable: Option<String>,
+    pub unstorable: Option<CodecError>,
 }
 
 /// The events of a decision. They keep their type, so that the leader need not decode what it has just encoded.

@@ -1,9 +1,8 @@
 //! A service without its types. The engine knows only [`AnyService`], whose commands, events and states are bytes. So the engine is
 //! compiled once, and only this adapter is compiled for each service.
 use super::{
-    Decision, DecisionContext, Decoder, IndexKey, Input, Origin, Place, Reply, Service, Sources, Storable as _,
-    Unreadable, call_decide, encoded, set_schedules,
-    state::{CorruptState, State},
+    CodecError, Decision, DecisionContext, Decoder, IndexKey, Input, Origin, Place, Reply, Service, Sources,
+    Storable as _, Unreadable, call_decide, encoded, set_schedules, state::State,
 };
 use bytes::Bytes;
 use corduroy_log::{NewRecord, Offset, Record, Table, Timestamp};
@@ -47,7 +46,7 @@ pub(crate) struct Routed {
 #[error("cannot read the event at offset {offset}: {why}")]
 pub(crate) struct UnknownEvent {
     offset: Offset,
-    why: String,
+    why: CodecError,
 }
 
 /// The rules of a service of any type. Each [`State`] that is passed to it must come from the same service.
@@ -99,16 +98,17 @@ pub(crate) trait AnyService: Send + Sync {
     // Checkpoints, and states of other builds.
 
     /// See [`State::decode`].
-    fn decode_state(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<State, CorruptState>;
+    fn decode_state(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<State, CodecError>;
 
     /// See [`State::migrate`].
-    fn migrate_state(&self, stored: &pb::ServiceState, table: Option<Table>, version: u32) -> Result<State, String>;
+    fn migrate_state(&self, stored: &pb::ServiceState, table: Option<Table>, version: u32)
+    -> Result<State, CodecError>;
 
     /// See [`State::check_types`].
-    fn check_types(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<(), String>;
+    fn check_types(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<(), CodecError>;
 
     /// See [`State::apply_copy`].
-    fn apply_copy(&self, state: &mut State, copy: &pb::StateCopy) -> Result<(), String>;
+    fn apply_copy(&self, state: &mut State, copy: &pb::StateCopy) -> Result<(), CodecError>;
 }
 
 /// Hides the types of a service.
@@ -151,7 +151,7 @@ impl<S: Service> AnyService for Erased<S> {
 
         let mut commands = Vec::with_capacity(recipients.commands.len());
         for (key, command) in recipients.commands {
-            commands.push((key, command.to_stored_checked().map_err(Unreadable)?.into()));
+            commands.push((key, command.to_stored_checked()?.into()));
         }
         Ok(Routed { commands, can_wait: recipients.can_wait })
     }
@@ -199,19 +199,24 @@ impl<S: Service> AnyService for Erased<S> {
         state.effective::<S>(key, Some(row)).map(|found| S::index(key, &found)).unwrap_or_default()
     }
 
-    fn decode_state(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<State, CorruptState> {
+    fn decode_state(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<State, CodecError> {
         State::decode::<S>(stored, table)
     }
 
-    fn migrate_state(&self, stored: &pb::ServiceState, table: Option<Table>, version: u32) -> Result<State, String> {
+    fn migrate_state(
+        &self,
+        stored: &pb::ServiceState,
+        table: Option<Table>,
+        version: u32,
+    ) -> Result<State, CodecError> {
         State::migrate::<S>(stored, table, version)
     }
 
-    fn check_types(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<(), String> {
+    fn check_types(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<(), CodecError> {
         State::check_types::<S>(stored, table)
     }
 
-    fn apply_copy(&self, state: &mut State, copy: &pb::StateCopy) -> Result<(), String> {
+    fn apply_copy(&self, state: &mut State, copy: &pb::StateCopy) -> Result<(), CodecError> {
         state.apply_copy::<S>(copy)
     }
 }
@@ -225,10 +230,12 @@ fn decode_event<S: Service>(record: &Record) -> Result<(&str, S::Event), Unknown
     let unknown = |why| UnknownEvent { offset: record.offset, why };
     let event = S::read_event(&record.value).map_err(unknown)?;
     let key = std::str::from_utf8(record.key.as_deref().unwrap_or_default());
-    let key = key.map_err(|error| unknown(error.to_string()))?;
+    let key = key.map_err(|error| unknown(CodecError::new(error)))?;
 
     if !S::knows(&event) {
-        return Err(unknown(format!("a kind of event that this build does not know, for key {key:?}")));
+        return Err(unknown(CodecError::new(format!(
+            "a kind of event that this build does not know, for key {key:?}"
+        ))));
     }
     Ok((key, event))
 }

@@ -77,7 +77,7 @@ pub(crate) use self::{
     schedule::{next_occurrence, set_schedules},
     sources::text_key,
 };
-pub use corduroy_contract::{Contract, Raw, Storable, contract, protobuf};
+pub use corduroy_contract::{CodecError, Contract, Raw, Storable, contract, protobuf};
 pub use corduroy_log::{Consistency, Timestamp};
 
 use self::state::State;
@@ -95,7 +95,7 @@ pub(crate) fn checked(value: &impl Storable) -> Vec<u8> {
 
 /// For tests: checks that a value looks the same after it was stored, apart from the order of its elements. A node does
 /// not: all replicas lose the same, such as a skipped field, so it is better to go on.
-pub(crate) fn check_unchanged<T: Storable>(value: &T) -> Result<(), String> {
+pub(crate) fn check_unchanged<T: Storable>(value: &T) -> Result<(), CodecError> {
     if T::IS_LOSSLESS {
         return Ok(());
     }
@@ -105,7 +105,11 @@ pub(crate) fn check_unchanged<T: Storable>(value: &T) -> Result<(), String> {
         text.sort_unstable();
         text
     });
-    if before == after { Ok(()) } else { Err(format!("cannot store {value:?}: it is read back as {read:?}")) }
+    if before == after {
+        Ok(())
+    } else {
+        Err(CodecError::new(format!("cannot store {value:?}: it is read back as {read:?}")))
+    }
 }
 
 /// The rules of a service, with access to its whole partition. Most services implement the simpler [`Aggregate`], and
@@ -166,13 +170,13 @@ pub trait Service: Contract + Send + Sync + Sized {
     /// the current type, which suits new fields with `#[serde(default)]`.
     ///
     /// # Errors
-    /// The node stops with this text.
-    fn migrate(_version: u32, stored: &[u8]) -> Result<Self::State, String> {
+    /// The node stops with this error.
+    fn migrate(_version: u32, stored: &[u8]) -> Result<Self::State, CodecError> {
         Self::State::from_stored(stored)
     }
 
     /// As [`Service::migrate`], for the state of the partition.
-    fn migrate_partition(_version: u32, stored: &[u8]) -> Result<Self::Partition, String> {
+    fn migrate_partition(_version: u32, stored: &[u8]) -> Result<Self::Partition, CodecError> {
         Self::Partition::from_stored(stored)
     }
 

@@ -63,6 +63,6 @@ pub(crate) fn decode_answer<T: Storable + Default>(value: &[u8]) -> Result<T, Lo
     T::from_answer(value).map_err(decode_error)
 }
 
-pub(crate) fn decode_error(error: String) -> LogError {
+pub(crate) fn decode_error(error: impl std::fmt::Display) -> LogError {
     LogError::Unavailable(format!("invalid data from a service: {error}"))
 }

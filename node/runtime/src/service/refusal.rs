@@ -10,8 +10,8 @@ pub struct Refusal(pub(crate) pb::Refusal);
 
 impl Refusal {
     /// The refusal of a command that cannot be encoded or decoded.
-    pub(crate) fn malformed(why: String) -> Self {
-        Refusal::new("malformed", why).text("path", "")
+    pub(crate) fn malformed(why: impl fmt::Display) -> Self {
+        Refusal::new("malformed", why.to_string()).text("path", "")
     }
 
     /// Creates a refusal. `name` identifies the reason and must stay the same in later versions. `detail` explains it

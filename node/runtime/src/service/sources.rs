@@ -1,5 +1,5 @@
 //! Where commands come from, beside clients: the events of other services, plain topics, and schedules.
-use super::{At, Contract, Place, Service, Storable, schedule};
+use super::{At, CodecError, Contract, Place, Service, Storable, schedule};
 use bytes::Bytes;
 use corduroy_log::{NewRecord, Timestamp};
 use corduroy_proto::{Header, runtime as pb};
@@ -93,7 +93,8 @@ impl<S: Service> Sources<S> {
             return Err(format!("the source {topic:?} is declared twice: handle all of its records in one function"));
         }
         self.schedules.iter().try_for_each(|(_, schedule, command)| {
-            schedule::next_time(schedule, Timestamp(0)).and(command.to_stored_checked()).map(drop)
+            schedule::next_time(schedule, Timestamp(0))?;
+            command.to_stored_checked().map(drop).map_err(|why| why.to_string())
         })
     }
 
@@ -201,7 +202,7 @@ impl<T> Received<T> {
 }
 
 /// Decodes the value of a record.
-type Read<T> = fn(&[u8]) -> Result<T, String>;
+type Read<T> = fn(&[u8]) -> Result<T, CodecError>;
 
 fn decode<T>(read: Read<T>, source: &pb::SourceCause, record: &NewRecord) -> Result<T, Unreadable> {
     read(&record.value).map_err(|why| Unreadable(format!("not an event of {}: {why}", source.topic)))
@@ -216,6 +217,12 @@ pub(crate) fn text_key(record: &NewRecord) -> &str {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Unreadable(pub String);
+
+impl From<CodecError> for Unreadable {
+    fn from(error: CodecError) -> Self {
+        Unreadable(error.to_string())
+    }
+}
 
 /// Collects the commands that a source makes from an event.
 pub struct Recipients<'a, S: Service> {

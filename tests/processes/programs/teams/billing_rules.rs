@@ -4,7 +4,7 @@ use super::contracts::{
     booking::{self, Booking},
     old_billing,
 };
-use corduroy::{Storable as _, prelude::*};
+use corduroy::{CodecError, Storable as _, prelude::*};
 
 impl Aggregate for Billing {
     const PARTITIONS: u32 = 3;
@@ -29,7 +29,7 @@ impl Aggregate for Billing {
         }
     }
 
-    fn migrate(_version: u32, stored: &[u8]) -> Result<Account, String> {
+    fn migrate(_version: u32, stored: &[u8]) -> Result<Account, CodecError> {
         let old_billing::Account { charges } = old_billing::Account::from_stored(stored)?;
         Ok(Account { charges, total: 10 * charges })
     }

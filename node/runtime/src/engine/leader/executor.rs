@@ -241,7 +241,7 @@ impl Executor {
             let key = copy.aggregates.first().map_or("", |row| &row.key);
             return Err(format!("the aggregate {key:?} does not fit into a batch: raise limits.batch"));
         }
-        self.service.apply_copy(&mut self.state, &copy)?;
+        self.service.apply_copy(&mut self.state, &copy).map_err(|why| why.to_string())?;
         Ok(self.draft.copy.insert(copy).until.clone())
     }
 
@@ -434,7 +434,7 @@ impl Executor {
         };
 
         if let Some(Fault { reason, why }) =
-            decision.unstorable.take().map(Fault::new).or(decision.outcome.fault.take())
+            decision.unstorable.take().map(|why| Fault::new(why.to_string())).or(decision.outcome.fault.take())
         {
             return self.give_up(execution, reason, why);
         }

@@ -10,11 +10,14 @@
 //! A *canary* is a build that runs beside an earlier one with the same state version.
 use crate::{
     program,
-    service::{AnyService, ServiceInfo, state::State},
+    service::{AnyService, CodecError, ServiceInfo, state::State},
 };
 use corduroy_log::{ContentError, Deployment, Halt, ServiceBuild, Table, world::panic_message};
 use corduroy_proto::runtime as pb;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    fmt::Display,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The code of a service in this executable.
@@ -82,7 +85,7 @@ impl Builds {
     }
 
     /// Adds what to do about a state version that was not raised.
-    pub(super) fn advice(&self, what: &str) -> String {
+    pub(super) fn advice(&self, what: impl Display) -> String {
         let ServiceBuild { service, state_version, .. } = &self.own;
         format!(
             "{what}. This build makes other states of {service} than another one with state version {state_version}. Start the \
@@ -118,7 +121,7 @@ impl Builds {
 
         if version < *own {
             let migrated = catch_unwind(AssertUnwindSafe(|| rules.migrate_state(stored, table, version)));
-            return migrated.unwrap_or_else(|panic| Err(panic_message(&*panic))).map_err(|why| {
+            return migrated.unwrap_or_else(|panic| Err(CodecError::new(panic_message(&*panic)))).map_err(|why| {
                 ContentError::Incompatible(format!(
                     "{why}. Events of {service} were deleted, so its function `migrate` must convert states of version {version}"
                 ))
@@ -126,8 +129,8 @@ impl Builds {
         }
 
         if writer.build != self.own.id {
-            rules.check_types(stored, table.clone()).map_err(|why| ContentError::Incompatible(self.advice(&why)))?;
+            rules.check_types(stored, table.clone()).map_err(|why| ContentError::Incompatible(self.advice(why)))?;
         }
-        Ok(rules.decode_state(stored, table).map_err(|error| error.0)?)
+        Ok(rules.decode_state(stored, table).map_err(|error| error.to_string())?)
     }
 }

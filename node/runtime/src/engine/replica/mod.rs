@@ -262,7 +262,7 @@ impl<M> Inner<M> {
         // Records that were not written by an executor take up offsets and change nothing else.
         self.state.set_end(entry.base + u64::from(entry.batch.records()));
         if let Some(copy) = effects.copy.as_ref().filter(|_| writer.state_version == self.builds.own.state_version) {
-            service.apply_copy(&mut self.state, copy).map_err(|why| incompatible(self.builds.advice(&why)))?;
+            service.apply_copy(&mut self.state, copy).map_err(|why| incompatible(self.builds.advice(why)))?;
         }
         Ok(effects)
     }

@@ -4,7 +4,7 @@
 //! entries, so the results may differ. The leader then copies its state into the log, part by part between commands. An
 //! aggregate depends only on its own events and on the state of the partition, so a part that was copied stays equal.
 use super::{State, aggregates::Aggregates};
-use crate::service::{Service, Storable};
+use crate::service::{CodecError, Service, Storable};
 use corduroy_log::Table;
 use corduroy_proto::runtime::{self as pb, Lineage};
 use prost::Message as _;
@@ -15,18 +15,22 @@ impl State {
         stored: &pb::ServiceState,
         table: Option<Table>,
         version: u32,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, CodecError> {
         let has_events = stored.end > 0;
         let partition = has_events.then(|| S::migrate_partition(version, &stored.partition)).transpose();
-        let partition = partition.map_err(|why| format!("state of the partition: {why}"))?.unwrap_or_default();
+        let partition = partition.map_err(|why| why.context("state of the partition"))?.unwrap_or_default();
         partition.to_stored_checked()?;
 
-        let mut state = State::of::<S>(partition).with_stored_rows(stored, table).map_err(|error| error.0)?;
+        let mut state = State::of::<S>(partition).with_stored_rows(stored, table)?;
         let rows = state.rows("", None);
         state.aggregates = Aggregates::default();
         for (key, row) in rows {
             let migrated = S::migrate(version, &row).and_then(|state| state.to_stored_checked());
-            state.aggregates.replace(&key, None, Some(migrated.map_err(|why| format!("aggregate {key:?}: {why}"))?));
+            state.aggregates.replace(
+                &key,
+                None,
+                Some(migrated.map_err(|why| why.context(format_args!("aggregate {key:?}")))?),
+            );
         }
 
         state.lineage = if has_events { Lineage::Migrated } else { Lineage::Exact };
@@ -34,11 +38,13 @@ impl State {
     }
 
     /// Checks that this build would store the same bytes for each value.
-    pub(crate) fn check_types<S: Service>(stored: &pb::ServiceState, table: Option<Table>) -> Result<(), String> {
-        check_type::<S::Partition>(&stored.partition).map_err(|why| format!("state of the partition: {why}"))?;
-        let state = State::new::<S>().with_stored_rows(stored, table).map_err(|error| error.0)?;
+    pub(crate) fn check_types<S: Service>(stored: &pb::ServiceState, table: Option<Table>) -> Result<(), CodecError> {
+        check_type::<S::Partition>(&stored.partition).map_err(|why| why.context("state of the partition"))?;
+        let state = State::new::<S>().with_stored_rows(stored, table)?;
         let mut rows = state.rows("", None);
-        rows.try_for_each(|(key, row)| check_type::<S::State>(&row).map_err(|why| format!("aggregate {key:?}: {why}")))
+        rows.try_for_each(|(key, row)| {
+            check_type::<S::State>(&row).map_err(|why| why.context(format_args!("aggregate {key:?}")))
+        })
     }
 
     /// The hash, if other replicas with this state version must have the same one.
@@ -70,14 +76,18 @@ impl State {
     }
 
     /// Replaces a part of the state. The error: this build cannot read it.
-    pub(crate) fn apply_copy<S: Service>(&mut self, copy: &pb::StateCopy) -> Result<(), String> {
+    pub(crate) fn apply_copy<S: Service>(&mut self, copy: &pb::StateCopy) -> Result<(), CodecError> {
         if let Some(partition) = &copy.partition {
             *self.partition_mut::<S>() = S::Partition::from_stored(partition)?;
         }
         self.replace_rows(copy, check_type::<S::State>)
     }
 
-    fn replace_rows(&mut self, copy: &pb::StateCopy, check: fn(&[u8]) -> Result<(), String>) -> Result<(), String> {
+    fn replace_rows(
+        &mut self,
+        copy: &pb::StateCopy,
+        check: fn(&[u8]) -> Result<(), CodecError>,
+    ) -> Result<(), CodecError> {
         if copy.partition.is_some() && self.lineage == Lineage::Migrated {
             self.lineage = Lineage::Replacing;
         }
@@ -87,7 +97,7 @@ impl State {
             self.aggregates.replace(&key, Some(&row), None);
         }
         for pb::StoredAggregate { key, state, .. } in &copy.aggregates {
-            check(state).map_err(|why| format!("aggregate {key:?}: {why}"))?;
+            check(state).map_err(|why| why.context(format_args!("aggregate {key:?}")))?;
             self.aggregates.replace(key, None, Some(state.to_vec()));
         }
 
@@ -99,9 +109,9 @@ impl State {
     }
 }
 
-fn check_type<T: Storable>(stored: &[u8]) -> Result<(), String> {
+fn check_type<T: Storable>(stored: &[u8]) -> Result<(), CodecError> {
     match T::from_stored(stored)?.to_stored()? == stored {
         true => Ok(()),
-        false => Err("its fields have changed".into()),
+        false => Err(CodecError::new("its fields have changed")),
     }
 }

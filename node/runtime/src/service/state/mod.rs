@@ -3,7 +3,7 @@
 //! This file treats aggregates as bytes, so it is compiled once. `typed` has the methods that need the types of a service, and
 //! `migration` those for states of other builds.
 use self::aggregates::{Aggregates, OtherRows, Row, hash_of};
-use super::{Storable, encoded};
+use super::{CodecError, Storable, encoded};
 use bytes::Bytes;
 use corduroy_log::{Table, TableImage, Timestamp};
 use corduroy_proto::runtime::{self as pb, step::Cause};
@@ -82,11 +82,6 @@ pub(crate) struct State {
     /// In tests: new values must pass [`check_unchanged`](super::check_unchanged), and `evolve` must repeat its result.
     pub(crate) is_strict: bool,
 }
-
-/// Why a stored state cannot be restored.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct CorruptState(pub String);
 
 impl State {
     /// A state without aggregates, timers and dead letters.
@@ -427,10 +422,10 @@ impl State {
     }
 
     /// Checks that a restored state has the hash that its checkpoint names.
-    fn verify(self, encoded: &pb::ServiceState) -> Result<Self, CorruptState> {
+    fn verify(self, encoded: &pb::ServiceState) -> Result<Self, CodecError> {
         match self.hash() {
             hash if hash == encoded.hash => Ok(self),
-            hash => Err(CorruptState(format!(
+            hash => Err(CodecError::new(format!(
                 "the state hash is {hash:016x}, but the checkpoint says {:016x}",
                 encoded.hash
             ))),
@@ -438,7 +433,7 @@ impl State {
     }
 
     /// Fills an empty state with all that a checkpoint has beside the state of the partition. It decodes no aggregate.
-    fn with_stored_rows(self, encoded: &pb::ServiceState, table: Option<Table>) -> Result<Self, CorruptState> {
+    fn with_stored_rows(self, encoded: &pb::ServiceState, table: Option<Table>) -> Result<Self, CodecError> {
         let mut state = State {
             event_format: encoded.writer.unwrap_or_default().event_format,
             lineage: encoded.lineage(),
@@ -451,7 +446,7 @@ impl State {
 
         for pb::StoredAggregate { key, state: bytes, removed } in &encoded.aggregates {
             if !state.aggregates.restore_row(key, (!removed).then_some(bytes)) {
-                return Err(CorruptState(format!("aggregate {key:?} is stored twice")));
+                return Err(CodecError::new(format!("aggregate {key:?} is stored twice")));
             }
         }
         if state.table().is_none() {

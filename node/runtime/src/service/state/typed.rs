@@ -1,6 +1,6 @@
 //! The methods of a [`State`] that need the types of its service: they read aggregates, and apply events to them.
-use super::{CorruptState, State, aggregates::Row};
-use crate::service::{At, Service, Storable as _, check_unchanged, checked, encoded};
+use super::{State, aggregates::Row};
+use crate::service::{At, CodecError, Service, Storable as _, check_unchanged, checked, encoded};
 use corduroy_log::Table;
 use corduroy_proto::runtime as pb;
 use std::{any::Any, iter::once};
@@ -24,13 +24,13 @@ impl State {
     }
 
     /// Restores the state from a checkpoint and its table.
-    pub(crate) fn decode<S: Service>(encoded: &pb::ServiceState, table: Option<Table>) -> Result<Self, CorruptState> {
+    pub(crate) fn decode<S: Service>(encoded: &pb::ServiceState, table: Option<Table>) -> Result<Self, CodecError> {
         let partition = S::Partition::from_stored(&encoded.partition);
-        let partition = partition.map_err(|error| CorruptState(format!("state of the partition: {error}")))?;
+        let partition = partition.map_err(|error| error.context("state of the partition"))?;
         let state = State::of::<S>(partition).with_stored_rows(encoded, table)?;
 
         for pb::StoredAggregate { key, state, .. } in encoded.aggregates.iter().filter(|row| !row.removed) {
-            S::State::from_stored(state).map_err(|error| CorruptState(format!("aggregate {key:?}: {error}")))?;
+            S::State::from_stored(state).map_err(|error| error.context(format_args!("aggregate {key:?}")))?;
         }
         state.verify(encoded)
     }
