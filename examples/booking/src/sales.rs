@@ -1,6 +1,6 @@
 //! A read model in SQLite, on each node: the seats of each customer.
 use crate::seats::{Event, Seats};
-use corduroy::prelude::*;
+use corduroy::{ProblemKind, prelude::*};
 use rusqlite::Connection;
 
 const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS sales (customer TEXT, seat TEXT);
@@ -39,5 +39,5 @@ pub async fn seats_of(dir: Extension<DataDir>, Path(customer): Path<String>) -> 
     let seats = Connection::open(dir.join("sales.db")).and_then(|db| {
         db.prepare("SELECT seat FROM sales WHERE customer = ?")?.query_map([customer], |row| row.get(0))?.collect()
     });
-    seats.map(Json).map_err(|error| Problem::new("fault", error.to_string()))
+    seats.map(Json).map_err(|error| Problem::new(ProblemKind::FAULT, error.to_string()))
 }

@@ -450,7 +450,9 @@ mod tests {
         for route in ["/a", "/b"] {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             nodes.push(listener.local_addr().expect("bound").to_string());
-            let missing = async |uri: axum::http::Uri| Problem::new("not-found", "no route").with("id", uri.path());
+            let missing = async |uri: axum::http::Uri| {
+                Problem::new(crate::ProblemKind::NOT_FOUND, "no route").with("id", uri.path())
+            };
             let routes = Router::new().route(route, axum::routing::get(async || "1")).fallback(missing);
             drop(tokio::spawn(async move { axum::serve(listener, routes).await }));
         }

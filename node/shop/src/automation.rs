@@ -7,13 +7,13 @@ use crate::{
     ids,
     order::{lookup::into_order, rules::Order},
     payment::{http::send as send_to_payment, rules::Payment},
-    seeds,
+    problems, seeds,
     stock::{
         http::{into_item, send as send_to_stock},
         rules::Stock,
     },
 };
-use corduroy::{Contract, prelude::*};
+use corduroy::{Contract, ProblemKind, prelude::*};
 use corduroy_shop_proto::{order, payment, stock};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use order::Status;
@@ -92,7 +92,7 @@ async fn ready(orders: Caller<Order>, payments: Caller<Payment>, stock: Caller<S
     };
     match reads.await {
         Ok(_) => Ok(Json(Ready { ready: true })),
-        Err(problem) => Err(Problem::new("not-found", format!("not ready yet: {problem}"))),
+        Err(problem) => Err(Problem::new(ProblemKind::NOT_FOUND, format!("not ready yet: {problem}"))),
     }
 }
 
@@ -126,7 +126,8 @@ async fn set_stock(stock: &Caller<Stock>, Product { product_id: id, price, quant
     let create = Command::Create(stock::Create { price });
     let item = send_to_stock(&stock.for_step(format!("create {id}")), &id, create).await?;
     if item.price != price {
-        let problem = Problem::new("price-changed", "the product exists with another price, which cannot be changed");
+        let problem =
+            Problem::new(problems::PRICE_CHANGED, "the product exists with another price, which cannot be changed");
         return Err(problem.with("itemId", id).with("price", item.price));
     }
 

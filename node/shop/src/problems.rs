@@ -6,10 +6,21 @@ const CHECK_ID: &str =
     "Check the id. To find what another node has just created, send the session token of that reply.";
 
 #[rustfmt::skip]
+pub(crate) const NO_UNDELIVERED_ORDER: ProblemKind = ProblemKind::new("no-undelivered-order", StatusCode::NOT_FOUND, "No undelivered order",
+    "All confirmed orders are delivered.", "Create an order first.");
+
+#[rustfmt::skip]
+pub(crate) const NOT_SIGNED: ProblemKind = ProblemKind::new("not-signed", StatusCode::UNAUTHORIZED, "Missing or invalid signature",
+    "The message has no signature, an old one, or one that matches none of the secrets in inbox.secrets.",
+    "Sign the message as Standard Webhooks specifies, with a secret that both sides know, and send it immediately.");
+
+#[rustfmt::skip]
+pub(crate) const PRICE_CHANGED: ProblemKind = ProblemKind::new("price-changed", StatusCode::CONFLICT, "The price has changed",
+    "The price in the order is not the price of the item.", "Place an order with the current price.");
+
+#[rustfmt::skip]
 pub(crate) const KINDS: &[ProblemKind] = &[
-    ProblemKind::new("not-signed", StatusCode::UNAUTHORIZED, "Missing or invalid signature",
-        "The message has no signature, an old one, or one that matches none of the secrets in inbox.secrets.",
-        "Sign the message as Standard Webhooks specifies, with a secret that both sides know, and send it immediately."),
+    NOT_SIGNED,
     ProblemKind::new("unknown-order", StatusCode::NOT_FOUND, "Unknown order", "No order has this id or ref.", CHECK_ID),
     ProblemKind::new("unknown-item", StatusCode::NOT_FOUND, "Unknown item",
         "No item has this id, or the order has no line for it.", CHECK_ID),
@@ -20,8 +31,7 @@ pub(crate) const KINDS: &[ProblemKind] = &[
     ProblemKind::new("unknown-voucher", StatusCode::NOT_FOUND, "Unknown voucher", "No voucher has this code.", CHECK_ID),
     ProblemKind::new("unknown-campaign", StatusCode::NOT_FOUND, "Unknown campaign", "No campaign has this id.", CHECK_ID),
     ProblemKind::new("unknown-event", StatusCode::NOT_FOUND, "Unknown event", "No event has this id.", CHECK_ID),
-    ProblemKind::new("no-undelivered-order", StatusCode::NOT_FOUND, "No undelivered order",
-        "All confirmed orders are delivered.", "Create an order first."),
+    NO_UNDELIVERED_ORDER,
     ProblemKind::new("out-of-stock", StatusCode::CONFLICT, "Insufficient stock",
         "The order needs more pieces of an item than are free.", "Order less, or retry when there is more stock."),
     ProblemKind::new("out-of-credit", StatusCode::CONFLICT, "Insufficient credit",
@@ -30,8 +40,7 @@ pub(crate) const KINDS: &[ProblemKind] = &[
         "The order names a user that does not exist.", "Create the user, add funds, then retry."),
     ProblemKind::new("item-missing", StatusCode::CONFLICT, "An item of the order does not exist",
         "A line of the order names an unknown item.", "Remove the line, or create the item."),
-    ProblemKind::new("price-changed", StatusCode::CONFLICT, "The price has changed",
-        "The price in the order is not the price of the item.", "Place an order with the current price."),
+    PRICE_CHANGED,
     ProblemKind::new("no-delivery-slot", StatusCode::CONFLICT, "No delivery slot",
         "All possible delivery days are full.", "Retry later: each day adds a new delivery day."),
     ProblemKind::new("checkout-timeout", StatusCode::CONFLICT, "Checkout timeout",

@@ -25,6 +25,11 @@ impl Refusal {
         Refusal::new("rule-violated", reason).text("path", path)
     }
 
+    /// Creates the refusal `not-found`: the command is about something that does not exist. Its HTTP status is 404.
+    pub fn not_found(detail: impl Into<String>) -> Self {
+        Refusal::new("not-found", detail)
+    }
+
     /// Adds a text.
     pub fn text(self, name: &str, text: impl Into<String>) -> Self {
         self.with(name, pb::extra::Value::Text(text.into()))

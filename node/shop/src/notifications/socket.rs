@@ -5,6 +5,7 @@ use super::{
 };
 use crate::order::rules::{Order, subjects};
 use corduroy::{
+    ProblemKind,
     axum::{
         extract::ws::{
             CloseFrame, Message, Utf8Bytes, WebSocket, WebSocketUpgrade, close_code,
@@ -119,7 +120,9 @@ async fn open_stream(
     orders.require(Right::Read(topic))?;
     let count = log.topic(topic).map_or(0, |found| u32::try_from(found.partitions.len()).unwrap_or(u32::MAX));
     if count == 0 {
-        return Err(Problem::new("no-quorum", format!("topic {topic} does not exist")).with("partition", topic));
+        return Err(
+            Problem::new(ProblemKind::NO_QUORUM, format!("topic {topic} does not exist")).with("partition", topic)
+        );
     }
     // All events of a customer are in one partition.
     let partitions = match &filter.customer {

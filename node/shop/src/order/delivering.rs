@@ -15,8 +15,9 @@ use super::{
     lookup,
     rules::{DUE, Order},
 };
+use crate::problems;
 use corduroy::{
-    Contract as _,
+    Contract as _, ProblemKind,
     axum::response::{IntoResponse as _, Response},
     prelude::*,
 };
@@ -55,7 +56,7 @@ async fn deliver_next(orders: Caller<Order>) -> Result<Response, Problem> {
     for turn in 0..TRIES {
         let chosen = choose(&orders, turn, first_due(&orders).await?).await?;
         if chosen.is_empty() {
-            let problem = Problem::new("no-undelivered-order", "all confirmed orders are delivered");
+            let problem = Problem::new(problems::NO_UNDELIVERED_ORDER, "all confirmed orders are delivered");
             return Err(problem.with("hint", "create one: POST /orders/value"));
         }
         if let Some(delivered) = mark(&orders, &chosen).await? {
@@ -63,7 +64,7 @@ async fn deliver_next(orders: Caller<Order>) -> Result<Response, Problem> {
         }
     }
 
-    let problem = Problem::new("overloaded", format!("other requests were faster {TRIES} times: try again"));
+    let problem = Problem::new(ProblemKind::OVERLOADED, format!("other requests were faster {TRIES} times: try again"));
     Err(problem.with("partition", Order::NAME))
 }
 

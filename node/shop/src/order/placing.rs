@@ -10,6 +10,7 @@ use crate::{
     notifications::{RefusedOrder, RefusedOrders},
 };
 use corduroy::{
+    ProblemKind,
     axum::{
         http::header,
         response::{IntoResponse as _, Response},
@@ -79,7 +80,7 @@ struct Item {
 /// Notifies the subscribers of this node of an order that was refused because the request is invalid. No event records
 /// such an order.
 fn notify_refusal(refused: &RefusedOrders, orders: &Caller<Order>, body: &RawBody, problem: &Problem) {
-    if !problem.is("malformed") && !problem.is("rule-violated") {
+    if !problem.is(ProblemKind::MALFORMED) && !problem.is(ProblemKind::RULE_VIOLATED) {
         return;
     }
 

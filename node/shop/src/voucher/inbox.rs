@@ -1,8 +1,9 @@
 //! The inbox: messages about orders of other systems. The signature identifies the sender, and is verified before the
 //! message is parsed.
 use super::rules::{InvalidField, Voucher, facts_of_message, key};
-use crate::{config::ShopConfig, dates, ids, money};
+use crate::{config::ShopConfig, dates, ids, money, problems};
 use corduroy::{
+    ProblemKind,
     axum::{
         http::{HeaderMap, header},
         response::IntoResponse,
@@ -90,7 +91,7 @@ async fn order_events(
     body: RawBody,
 ) -> Result<impl IntoResponse, Problem> {
     let issuer = config.inbox.issuer(|name| headers.get(name)?.to_str().ok(), &body.0, vouchers.now().0 / 1_000_000);
-    let issuer = issuer.map_err(|error| Problem::new("not-signed", error.to_string()))?;
+    let issuer = issuer.map_err(|error| Problem::new(problems::NOT_SIGNED, error.to_string()))?;
     // A signed message has an id. Sent again with the same id, it takes effect once.
     let id = headers.get(signature::ID).and_then(|id| id.to_str().ok()).unwrap_or_default();
     vouchers.set_default_key(id)?;
@@ -103,7 +104,7 @@ async fn order_events(
 
     let strategies = &config.settings.voucher_strategies;
     if strategies.is_empty() {
-        return Err(Problem::new("refused", "no voucher strategy is enabled: set `voucher.strategies`"));
+        return Err(Problem::new(ProblemKind::REFUSED, "no voucher strategy is enabled: set `voucher.strategies`"));
     }
     // Different issuers may use the same id.
     let id_here = format!("{issuer}/{id}");
@@ -124,7 +125,7 @@ async fn receive(vouchers: &Caller<Voucher>, id: &str, message: pb::Receive) -> 
 
     let reply = step.send(&format!("inbox/{id}"), &pb::Command { command: Some(Command::Receive(message)) }).await;
     match (reply, invalid) {
-        (Err(problem), Some(InvalidField { path, reason })) if problem.is("fault") => {
+        (Err(problem), Some(InvalidField { path, reason })) if problem.is(ProblemKind::FAULT) => {
             Err(Problem::rule(path, reason).with("deadLetterId", problem.extras().get("deadLetterId").cloned()))
         }
         (reply, _) => reply.map(drop),

@@ -1,5 +1,5 @@
 //! The error of a JSON route, shown instead of a page or as the result of a form.
-use crate::api::http::problem;
+use crate::api::http::{ProblemKind, problem};
 use askama::Template;
 use axum::http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
@@ -52,14 +52,14 @@ impl PageError {
         PageError { status: StatusCode::BAD_REQUEST, is_temporary: false, problem }
     }
 
-    /// Whether the route knows nothing with the requested id (a problem named `unknown-...`).
+    /// Whether the route knows nothing with the requested id. `false` if there is no such route.
     pub fn is_unknown(&self) -> bool {
-        self.name().starts_with("unknown-")
+        self.status == StatusCode::NOT_FOUND && !self.is(ProblemKind::NOT_FOUND)
     }
 
-    /// Whether this is the problem with a name, such as `no-quorum`.
-    pub fn is(&self, name: &str) -> bool {
-        self.name() == name
+    /// Whether the problem is of this kind.
+    pub fn is(&self, kind: ProblemKind) -> bool {
+        self.name() == kind.name
     }
 
     fn name(&self) -> &str {

@@ -2,7 +2,7 @@
 use super::{Console, HOME, Link, assets, page_error::PageError};
 use crate::{
     api::http::{
-        Problem, RawBody,
+        Problem, ProblemKind, RawBody,
         access::{self, AccessQuery, SessionFormToken},
         consistency, escaped, idempotency,
     },
@@ -231,7 +231,7 @@ impl PageRequest {
     async fn read(&self, path: &str) -> Result<(HeaderMap, Bytes), PageError> {
         if self.age.load(Ordering::Relaxed) == CURRENT {
             match self.send(Method::GET, path, HeaderMap::new(), Body::empty()).await {
-                Err(error) if error.is("no-quorum") => {}
+                Err(error) if error.is(ProblemKind::NO_QUORUM) => {}
                 response => return response,
             }
         }
@@ -338,7 +338,7 @@ fn check_form_token(parts: &Parts, form: Bytes) -> Result<Bytes, Problem> {
     let sent = Hash::from_hex(field(&form, FORM_TOKEN)).ok();
     if token.is_some_and(|SessionFormToken(token)| sent != Some(*token)) {
         return Err(Problem::new(
-            "cross-site",
+            ProblemKind::CROSS_SITE,
             "the form is from another session, or lacks its token: load its page again",
         ));
     }

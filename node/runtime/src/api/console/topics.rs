@@ -5,7 +5,10 @@ use super::{
     page_request::{FormToken, PageRequest, ROWS, field},
 };
 use crate::{
-    api::{http::escaped, streams::is_portable_json},
+    api::{
+        http::{ProblemKind, escaped},
+        streams::is_portable_json,
+    },
     security::access::Right,
 };
 use askama::Template;
@@ -244,7 +247,9 @@ pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path
         };
         let query = format!("limit={ROWS}{of_key}");
         let page = match RecordPage::read(&request, &topic, partition, &format!("{query}{begin}")).await {
-            Err(error) if error.is("no-longer-kept") => RecordPage::read(&request, &topic, partition, &query).await,
+            Err(error) if error.is(ProblemKind::NO_LONGER_KEPT) => {
+                RecordPage::read(&request, &topic, partition, &query).await
+            }
             page => page,
         };
 

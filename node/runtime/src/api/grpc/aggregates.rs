@@ -1,7 +1,7 @@
 //! The gRPC service `Aggregates`: commands and states, for clients that have the contract of a service.
 use super::{GrpcCalls, RpcReply, calls::reply};
 use crate::{
-    api::http::{Call, Command, Problem, ServicePartition},
+    api::http::{Call, Command, Problem, ProblemKind, ServicePartition},
     security::access::Right,
 };
 use corduroy_proto::{
@@ -44,7 +44,9 @@ async fn get_state(call: &Call, request: pb::GetStateRequest) -> Result<pb::GetS
 /// The partition of an aggregate. The client has named the service, which may not exist.
 fn locate<'s>(call: &Call, service: &'s str, key: &str) -> Result<ServicePartition<'s>, Problem> {
     if call.services().is_unknown(service) {
-        return Err(Problem::new("unknown-topic", format!("service {service:?} does not exist")).with("id", service));
+        return Err(
+            Problem::new(ProblemKind::UNKNOWN_TOPIC, format!("service {service:?} does not exist")).with("id", service)
+        );
     }
     call.locate(service, key)
 }

@@ -6,7 +6,13 @@
 //! ```
 //!
 //! **Invariant**: a request without a principal is refused, also if the console sends it within this process.
-use super::{MAX_BODY, SIGN_IN, endpoint::Access, origin, paging::escaped, problem::Problem};
+use super::{
+    MAX_BODY, SIGN_IN,
+    endpoint::Access,
+    origin,
+    paging::escaped,
+    problem::{Problem, ProblemKind},
+};
 use crate::{
     api::shared::Shared,
     security::{
@@ -52,7 +58,7 @@ pub(crate) async fn count_anonymous(request: Request, next: Next) -> Response {
     let was_anonymous = !connection.is_signed_in();
     connection.sign_out();
     let Some(anonymous) = AnonymousRequest::begin(&connection, &parts) else {
-        return Problem::new("overloaded", anonymous::no_memory().message()).into_response();
+        return Problem::new(ProblemKind::OVERLOADED, anonymous::no_memory().message()).into_response();
     };
     if was_anonymous {
         // Otherwise pipelined requests keep their thread. Not after the handler: a response counts only once it is sent.

@@ -9,7 +9,7 @@ use super::{
     consistency::{self, Freshness, ReturnedPositions},
     idempotency::{self, IdempotencyKey},
     openapi::Document,
-    problem::{Problem, ProblemKinds},
+    problem::{Problem, ProblemKind, ProblemKinds},
     session::{self, Session},
 };
 use crate::{
@@ -234,7 +234,7 @@ impl Call {
     }
 
     pub(crate) fn log(&self) -> Result<&Log, Problem> {
-        self.services().log().map_err(|error| Problem::new("no-quorum", error.to_string()))
+        self.services().log().map_err(|error| Problem::new(ProblemKind::NO_QUORUM, error.to_string()))
     }
 
     /// The log, as the sender may use it.
@@ -285,7 +285,7 @@ impl Call {
         self.services().partitions(service).filter(|count| *count > 0).ok_or_else(|| {
             let unknown = || format!("service {service:?} is not available yet: this node does not know its topic");
             let detail = self.services().registry.describe_shortage(service).unwrap_or_else(unknown);
-            Problem::new("no-quorum", detail).with("partition", service)
+            Problem::new(ProblemKind::NO_QUORUM, detail).with("partition", service)
         })
     }
 
@@ -484,7 +484,7 @@ impl Call {
 
             if began.elapsed() >= SOURCES_TIMEOUT {
                 let detail = format!("{}/{} is not read up to the session token yet", missing.topic, missing.partition);
-                return Err(Problem::new("no-quorum", detail).with("partition", at.to_string()));
+                return Err(Problem::new(ProblemKind::NO_QUORUM, detail).with("partition", at.to_string()));
             }
             tokio::time::sleep(SOURCES_POLL).await;
         }

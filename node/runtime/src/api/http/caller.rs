@@ -2,7 +2,7 @@
 use super::{
     call::{Call, Command, Sequence, ServicePartition},
     idempotency,
-    problem::Problem,
+    problem::{Problem, ProblemKind},
 };
 use crate::{
     api::reader::page::PageQuery,
@@ -105,7 +105,7 @@ impl<S: Contract> Caller<S> {
         S::Reply::from_answer(&reply).map_err(|why| {
             let detail =
                 format!("the command was executed, but its reply does not fit the contract of {}: {why}", S::NAME);
-            Problem::new("outcome-unknown", detail).with("partition", at.to_string())
+            Problem::new(ProblemKind::OUTCOME_UNKNOWN, detail).with("partition", at.to_string())
         })
     }
 

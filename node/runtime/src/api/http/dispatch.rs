@@ -15,7 +15,7 @@ use super::{
     errors, idempotency,
     openapi::Conventions,
     origin, paths,
-    problem::Problem,
+    problem::{Problem, ProblemKind},
     routes::Place,
     table::{self, RouteTable},
 };
@@ -89,7 +89,7 @@ fn not_found_endpoint() -> Endpoint {
 
 fn not_found(uri: &Uri) -> Problem {
     let detail = format!("no route has the path {}; /openapi.json lists all routes", uri.path());
-    Problem::new("not-found", detail).with("id", uri.path())
+    Problem::new(ProblemKind::NOT_FOUND, detail).with("id", uri.path())
 }
 
 /// The endpoints of one place.
@@ -237,7 +237,8 @@ impl Resource {
         let methods = self.endpoints.iter().filter_map(|endpoint| endpoint.declared.method.as_ref());
         let allowed =
             Vec::from_iter(methods.map(|method| if method == Method::GET { "GET,HEAD" } else { method.as_str() }));
-        let problem = Problem::new("method-not-allowed", format!("{} does not support {method}", uri.path()));
+        let problem =
+            Problem::new(ProblemKind::METHOD_NOT_ALLOWED, format!("{} does not support {method}", uri.path()));
         ([(header::ALLOW, allowed.join(","))], refuse(problem, uri.path())).into_response()
     }
 
@@ -245,8 +246,9 @@ impl Resource {
     async fn admit(&self, endpoint: &Endpoint, access: &Access, request: Request) -> Response {
         let (mut parts, body) = request.into_parts();
         let admitted = match access {
-            Access::Undeclared => access::principal_with(&[], &parts.extensions)
-                .and_then(|_| Err(Problem::new("not-allowed", table::no_rule(&table::name(&self.place, endpoint))))),
+            Access::Undeclared => access::principal_with(&[], &parts.extensions).and_then(|_| {
+                Err(Problem::new(ProblemKind::NOT_ALLOWED, table::no_rule(&table::name(&self.place, endpoint))))
+            }),
             _ => access::check(access, &mut parts).await,
         };
 

@@ -3,7 +3,7 @@
 use super::{
     Call, Json, Path, Routes, get, html as escaped,
     openapi::Conventions,
-    problem::{self, Problem},
+    problem::{self, Problem, ProblemKind},
 };
 use axum::{
     http::{HeaderMap, StatusCode, header},
@@ -50,7 +50,7 @@ async fn in_turn(call: &Call) -> &Value {
 
 async fn problem_page(call: Call, Path(name): Path<String>) -> Result<Html<String>, Problem> {
     let page = call.state().problems.find(&name).map(|kind| Html(problem::page(&kind)));
-    page.ok_or_else(|| Problem::new("not-found", format!("unknown error {name}")).with("id", name))
+    page.ok_or_else(|| Problem::new(ProblemKind::NOT_FOUND, format!("unknown error {name}")).with("id", name))
 }
 
 /// An operation of the OpenAPI document.

@@ -1,5 +1,8 @@
 //! Records failed requests, for `GET /_corduroy/errors`.
-use super::{problem::Problem, routes::Place};
+use super::{
+    problem::{Problem, ProblemKind},
+    routes::Place,
+};
 use crate::{api::shared::Shared, monitoring::alerts::AlertKind};
 use axum::{
     http::{Method, StatusCode},
@@ -18,7 +21,7 @@ pub(super) async fn record_failure(
     let (response, why) = match AssertUnwindSafe(handler).catch_unwind().await {
         Ok(response) if response.status() != StatusCode::INTERNAL_SERVER_ERROR => return response,
         Ok(response) => (response, "was answered with 500"),
-        Err(_) => (Problem::new("fault", "internal error of the node").into_response(), "panicked"),
+        Err(_) => (Problem::new(ProblemKind::FAULT, "internal error of the node").into_response(), "panicked"),
     };
 
     // The route, not the path: paths contain data of clients, such as ids.

@@ -1,5 +1,5 @@
 //! Extractors like those of axum, whose errors are [`Problem`]s.
-use super::{Problem, origin};
+use super::{Problem, origin, problem::ProblemKind};
 use axum::{
     extract::{
         self, FromRequest, FromRequestParts, OptionalFromRequest, Request, path::ErrorKind, rejection::PathRejection,
@@ -40,9 +40,10 @@ fn path_problem(rejection: PathRejection) -> Problem {
             };
             Problem::malformed(name, error.kind().to_string())
         }
-        _ => {
-            Problem::new("fault", format!("the handler does not fit the path of its route: {}", rejection.body_text()))
-        }
+        _ => Problem::new(
+            ProblemKind::FAULT,
+            format!("the handler does not fit the path of its route: {}", rejection.body_text()),
+        ),
     }
 }
 
@@ -94,17 +95,19 @@ impl RawBody {
         let mut encodings = request.headers().get_all(header::CONTENT_ENCODING).iter();
         if encodings.any(|encoding| !encoding.as_bytes().eq_ignore_ascii_case(b"identity")) {
             return Err(Problem::new(
-                "unsupported-encoding",
+                ProblemKind::UNSUPPORTED_ENCODING,
                 "the request body has a Content-Encoding: send it without",
             ));
         }
 
-        let late = |_| Problem::new("too-slow", format!("the request body did not arrive within {within:?}"));
+        let late =
+            |_| Problem::new(ProblemKind::TOO_SLOW, format!("the request body did not arrive within {within:?}"));
         let body = timeout(within, Bytes::from_request(request, &())).await.map_err(late)?;
         body.map(RawBody).map_err(|rejection| match rejection.status() {
-            StatusCode::PAYLOAD_TOO_LARGE => {
-                Problem::new("too-large", "the request body is larger than 1 MiB, or than the limit of this route")
-            }
+            StatusCode::PAYLOAD_TOO_LARGE => Problem::new(
+                ProblemKind::TOO_LARGE,
+                "the request body is larger than 1 MiB, or than the limit of this route",
+            ),
             _ => Problem::malformed("body", rejection.body_text()),
         })
     }

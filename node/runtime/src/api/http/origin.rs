@@ -5,7 +5,11 @@
 //! - **Requests for a host name that is not this node's** are refused. Otherwise the owner of `evil.example` could let
 //!   that name resolve to 127.0.0.1 after a browser has loaded a page from there (DNS rebinding), and the browser would
 //!   take this node for the same site. IP addresses and `localhost` cannot be abused like that.
-use super::{call::HandlerState, endpoint::Declaration, problem::Problem};
+use super::{
+    call::HandlerState,
+    endpoint::Declaration,
+    problem::{Problem, ProblemKind},
+};
 use crate::config::NodeConfig;
 use axum::{
     extract::Request,
@@ -36,14 +40,14 @@ pub(super) fn check(state: &HandlerState, declared: &Declaration, request: &Requ
     }
     let hint = if declared.is_built_in { "" } else { ", and its route lacks `allow_other_origins`" };
     let detail = format!("a page of another origin sent {} {}{hint}", request.method(), request.uri().path());
-    Err(Problem::new("cross-site", detail))
+    Err(Problem::new(ProblemKind::CROSS_SITE, detail))
 }
 
 /// Refuses a request for a host name that is not among these.
 pub(crate) fn check_host(names: &[String], request: &Request) -> Result<(), Problem> {
     let foreign = target(request).filter(|target| !is_own(target, names));
     foreign.map_or(Ok(()), |target| {
-        Err(Problem::new("unknown-host", format!("{target:?} is not a host name of this node")))
+        Err(Problem::new(ProblemKind::UNKNOWN_HOST, format!("{target:?} is not a host name of this node")))
     })
 }
 

@@ -35,7 +35,7 @@ const RETRY_AFTER: u64 = 1;
 /// Maximum length of the reason why a field is refused. Bytes.
 const MAX_REASON: usize = 500;
 
-/// An error response: its name, an explanation, and further fields. The [`ProblemKind`] with its name has its status.
+/// An error response: its [`ProblemKind`], an explanation, and further fields.
 #[derive(Clone, Debug)]
 pub struct Problem(Box<Inner>);
 
@@ -74,11 +74,17 @@ impl Problem {
     /// The media type of the response.
     pub(crate) const MEDIA: &str = "application/problem+json";
 
-    /// Creates a problem. If no kind has this name, its `type` is `refused` or `not-found`, and its `reason` is the name.
-    pub fn new(name: &str, detail: impl Into<String>) -> Self {
+    /// Creates a problem of one of the kinds that every node has, or of one of your own.
+    ///
+    /// ```
+    /// # use corduroy_runtime::http::{Problem, ProblemKind};
+    /// let problem = Problem::new(ProblemKind::NOT_ALLOWED, "this seat belongs to another customer").with("seat", 17);
+    /// assert!(problem.is(ProblemKind::NOT_ALLOWED) && !problem.is_temporary());
+    /// ```
+    pub fn new(kind: ProblemKind, detail: impl Into<String>) -> Self {
         Problem(Box::new(Inner {
-            name: name.to_owned(),
-            kind: ProblemKinds::default().named(name),
+            name: kind.name.to_owned(),
+            kind,
             detail: detail.into(),
             instance: None,
             key: None,
@@ -87,50 +93,60 @@ impl Problem {
         }))
     }
 
+    /// A problem with a name that may have no kind. Then it has the kind `default`, and the name as its `reason`.
+    fn named(name: &str, default: ProblemKind, detail: impl Into<String>) -> Self {
+        let mut problem = Problem::new(ProblemKinds::default().find(name).unwrap_or(default), detail);
+        name.clone_into(&mut problem.0.name);
+        problem
+    }
+
     /// Looks its kind up among those of the program, too.
     pub(crate) fn with_kinds(mut self, kinds: &ProblemKinds) -> Self {
-        self.0.kind = kinds.named(&self.0.name);
+        self.0.kind = kinds.find(&self.0.name).unwrap_or(self.0.kind);
         self
     }
 
     /// The value at `path` cannot be parsed. `path` names a field or a parameter.
     pub fn malformed(path: &str, reason: impl Into<String>) -> Self {
-        Problem::at("malformed", path, reason.into())
+        Problem::at(ProblemKind::MALFORMED, path, reason.into())
     }
 
     /// The value at `path` is not allowed.
     pub fn rule(path: &str, reason: impl Into<String>) -> Self {
-        Problem::at("rule-violated", path, reason.into())
+        Problem::at(ProblemKind::RULE_VIOLATED, path, reason.into())
     }
 
-    fn at(name: &str, path: &str, mut reason: String) -> Self {
+    fn at(kind: ProblemKind, path: &str, mut reason: String) -> Self {
         // The reason may quote a value of the request, which can have a megabyte.
         reason.truncate(reason.floor_char_boundary(MAX_REASON));
         let detail = if path.is_empty() { reason.clone() } else { format!("{path}: {reason}") };
-        Problem::new(name, detail).with("errors", json!([{ "path": path, "reason": reason }]))
+        Problem::new(kind, detail).with("errors", json!([{ "path": path, "reason": reason }]))
     }
 
-    /// Nothing of the type `what` has this id.
+    /// Nothing of the type `what` has this id: status 404. Its name is `unknown-` and `what`.
     pub fn unknown(what: &str, id: &str) -> Self {
-        Problem::new(&format!("unknown-{what}"), format!("{what} {id} does not exist")).with("id", id)
+        Problem::named(&format!("unknown-{what}"), ProblemKind::NOT_FOUND, format!("{what} {id} does not exist"))
+            .with("id", id)
     }
 
     /// The program has a bug: status 500. The text is also logged as an error.
     pub fn bug(detail: impl Into<String>) -> Self {
         let detail = detail.into();
         tracing::error!("{detail}");
-        Problem::new("fault", detail)
+        Problem::new(ProblemKind::FAULT, detail)
     }
 
     /// The service refused the request.
     pub(crate) fn of_refusal(refusal: &Refusal) -> Self {
+        let problem = Problem::named(refusal.name(), ProblemKind::REFUSED, refusal.detail());
         let fields = refusal.fields();
-        if let ("rule-violated" | "malformed", Some(Value::String(path))) = (refusal.name(), fields.get("path")) {
+
+        let is_about_field = problem.is(ProblemKind::RULE_VIOLATED) || problem.is(ProblemKind::MALFORMED);
+        if let Some(path) = fields.get("path").and_then(Value::as_str).filter(|_| is_about_field) {
             let reason = fields.get("reason").and_then(Value::as_str).unwrap_or(refusal.detail());
-            return Problem::at(refusal.name(), path, reason.to_owned());
+            return Problem::at(problem.0.kind, path, reason.to_owned());
         }
 
-        let problem = Problem::new(refusal.name(), refusal.detail());
         fields.into_iter().fold(problem, |problem, (name, value)| problem.with(&name, value))
     }
 
@@ -138,31 +154,38 @@ impl Problem {
     pub fn of_command(error: &CommandError, partition: &str) -> Self {
         match error {
             CommandError::Refused(refusal) => Problem::of_refusal(&refusal.value),
-            CommandError::Mismatch => {
-                Problem::new("idempotency-mismatch", "a different request was sent with this idempotency key")
-            }
-            CommandError::Busy(why) => Problem::new("overloaded", why).with("partition", partition),
-            CommandError::Full(why) => Problem::new("disk-full", why).with("partition", partition),
+            CommandError::Mismatch => Problem::new(
+                ProblemKind::IDEMPOTENCY_MISMATCH,
+                "a different request was sent with this idempotency key",
+            ),
+            CommandError::Busy(why) => Problem::new(ProblemKind::OVERLOADED, why).with("partition", partition),
+            CommandError::Full(why) => Problem::new(ProblemKind::DISK_FULL, why).with("partition", partition),
             CommandError::Quota(why, after) => {
-                Problem::new("rate-limited", why).with("partition", partition).with_retry_after(*after)
+                Problem::new(ProblemKind::RATE_LIMITED, why).with("partition", partition).with_retry_after(*after)
             }
-            CommandError::Held => Problem::new("cluster-held", error.to_string()).with("partition", partition),
-            CommandError::NoQuorum(why) => Problem::new("no-quorum", why).with("partition", partition),
-            CommandError::NoService(_) => Problem::new("no-quorum", error.to_string()).with("partition", partition),
-            CommandError::Unknown(why) => Problem::new("outcome-unknown", why).with("partition", partition),
+            CommandError::Held => {
+                Problem::new(ProblemKind::CLUSTER_HELD, error.to_string()).with("partition", partition)
+            }
+            CommandError::NoQuorum(why) => Problem::new(ProblemKind::NO_QUORUM, why).with("partition", partition),
+            CommandError::NoService(_) => {
+                Problem::new(ProblemKind::NO_QUORUM, error.to_string()).with("partition", partition)
+            }
+            CommandError::Unknown(why) => Problem::new(ProblemKind::OUTCOME_UNKNOWN, why).with("partition", partition),
         }
     }
 
     /// Whether the problem is of this kind.
-    pub fn is(&self, kind: &str) -> bool {
-        self.0.name == kind
+    pub fn is(&self, kind: ProblemKind) -> bool {
+        self.0.name == kind.name
     }
 
     /// A query to `partition` has failed.
     pub fn of_read(error: &LogError, partition: &str) -> Self {
         let problem = match error {
-            LogError::Trimmed { start, .. } => Problem::new("no-longer-kept", error.to_string()).with("start", *start),
-            _ => Problem::new("no-quorum", error.to_string()),
+            LogError::Trimmed { start, .. } => {
+                Problem::new(ProblemKind::NO_LONGER_KEPT, error.to_string()).with("start", *start)
+            }
+            _ => Problem::new(ProblemKind::NO_QUORUM, error.to_string()),
         };
         problem.with("partition", partition)
     }
@@ -197,9 +220,11 @@ impl Problem {
 
     /// The problem of a request of which other parts may have been executed.
     pub(crate) fn executed_in_part(mut self) -> Self {
-        if matches!(self.name(), "rate-limited" | "overloaded" | "no-quorum" | "disk-full") {
+        let without_effect =
+            [ProblemKind::RATE_LIMITED, ProblemKind::OVERLOADED, ProblemKind::NO_QUORUM, ProblemKind::DISK_FULL];
+        if without_effect.into_iter().any(|kind| self.is(kind)) {
             let detail = format!("the request may have been executed in part: {}", self.0.detail);
-            let unknown = Problem::new("outcome-unknown", detail);
+            let unknown = Problem::new(ProblemKind::OUTCOME_UNKNOWN, detail);
             *self.0 = Inner { extras: std::mem::take(&mut self.0.extras), ..*unknown.0 };
         }
         self
@@ -238,7 +263,7 @@ impl Problem {
 
     /// Whether the same request may succeed later, or has an unknown outcome. Other problems are final answers.
     pub fn is_temporary(&self) -> bool {
-        self.retry_after().is_some() || self.is("outcome-unknown")
+        self.retry_after().is_some() || self.is(ProblemKind::OUTCOME_UNKNOWN)
     }
 
     /// The time after which the request can be retried.
@@ -249,51 +274,51 @@ impl Problem {
 
 impl From<NotSignedIn> for Problem {
     fn from(reason: NotSignedIn) -> Self {
-        let name = match reason {
-            NotSignedIn::Unavailable => "no-quorum",
-            NotSignedIn::OverQuota => "overloaded",
-            _ => "not-signed-in",
+        let kind = match reason {
+            NotSignedIn::Unavailable => ProblemKind::NO_QUORUM,
+            NotSignedIn::OverQuota => ProblemKind::OVERLOADED,
+            _ => ProblemKind::NOT_SIGNED_IN,
         };
-        Problem::new(name, reason.to_string())
+        Problem::new(kind, reason.to_string())
     }
 }
 
 impl From<LogError> for Problem {
     fn from(error: LogError) -> Self {
-        let new = |name| Problem::new(name, error.to_string());
+        let new = |kind| Problem::new(kind, error.to_string());
         match &error {
             LogError::UnknownTopic(topic) => Problem::unknown("topic", topic),
-            LogError::PartitionOutOfRange { .. } => new("unknown-topic"),
+            LogError::PartitionOutOfRange { .. } => new(ProblemKind::UNKNOWN_TOPIC),
             LogError::TopicExists(_) => Problem::rule("name", error.to_string()),
             LogError::Invalid(_) | LogError::TooMany { .. } => Problem::rule("", error.to_string()),
-            LogError::RecordTooLarge { .. } | LogError::BatchTooLarge { .. } => new("too-large"),
-            LogError::OffsetMismatch { actual, .. } => new("offset-mismatch").with("actual", *actual),
-            LogError::KeyMismatch { actual, .. } => new("offset-mismatch").with("actual", *actual),
+            LogError::RecordTooLarge { .. } | LogError::BatchTooLarge { .. } => new(ProblemKind::TOO_LARGE),
+            LogError::OffsetMismatch { actual, .. } => new(ProblemKind::OFFSET_MISMATCH).with("actual", *actual),
+            LogError::KeyMismatch { actual, .. } => new(ProblemKind::OFFSET_MISMATCH).with("actual", *actual),
             // The texts of the log have the id of the producer, but an HTTP client knows only its name.
             LogError::OutOfSequence { partition, sequence, expected, .. } => {
                 let detail = format!("{partition} expects sequence {expected} of this producer, not {sequence}");
-                Problem::new("out-of-sequence", detail).with("expected", *expected)
+                Problem::new(ProblemKind::OUT_OF_SEQUENCE, detail).with("expected", *expected)
             }
             LogError::AlreadyAppended { partition, sequence, .. } => {
                 let detail = format!("{partition} already has sequence {sequence} of this producer");
-                Problem::new("already-appended", detail)
+                Problem::new(ProblemKind::ALREADY_APPENDED, detail)
             }
             LogError::ProducerFenced { partition, epoch, current, .. } => {
                 let detail = format!("{partition} has epoch {current} of this producer, and the append has {epoch}");
-                Problem::new("fenced", detail).with("current", *current)
+                Problem::new(ProblemKind::FENCED, detail).with("current", *current)
             }
-            LogError::CursorFenced { current, .. } => new("fenced").with("current", *current),
+            LogError::CursorFenced { current, .. } => new(ProblemKind::FENCED).with("current", *current),
             LogError::OffsetOutOfRange { end, .. } | LogError::Restored { end, .. } => {
-                new("offset-out-of-range").with("end", *end)
+                new(ProblemKind::OFFSET_OUT_OF_RANGE).with("end", *end)
             }
-            LogError::Trimmed { start, .. } => new("no-longer-kept").with("start", *start),
-            LogError::Busy { .. } => new("overloaded"),
-            LogError::Full { .. } => new("disk-full"),
+            LogError::Trimmed { start, .. } => new(ProblemKind::NO_LONGER_KEPT).with("start", *start),
+            LogError::Busy { .. } => new(ProblemKind::OVERLOADED),
+            LogError::Full { .. } => new(ProblemKind::DISK_FULL),
             LogError::NotLeader { .. }
             | LogError::NotHosted { .. }
             | LogError::Unavailable(_)
-            | LogError::Stopped(_) => new("no-quorum"),
-            _ => new("outcome-unknown"),
+            | LogError::Stopped(_) => new(ProblemKind::NO_QUORUM),
+            _ => new(ProblemKind::OUTCOME_UNKNOWN),
         }
     }
 }
@@ -303,7 +328,9 @@ impl From<RequestError> for Problem {
         match error {
             RequestError::Denied(denied) => denied.into(),
             RequestError::Log(error) => error.into(),
-            RequestError::TopicReplaced(_) => Problem::new("offset-out-of-range", error.to_string()).with("end", 0),
+            RequestError::TopicReplaced(_) => {
+                Problem::new(ProblemKind::OFFSET_OUT_OF_RANGE, error.to_string()).with("end", 0)
+            }
         }
     }
 }
@@ -317,7 +344,7 @@ impl From<Refusal> for Problem {
 impl From<AccessDenied> for Problem {
     fn from(denied: AccessDenied) -> Self {
         match &denied.rule {
-            Some(rule) => Problem::new("not-allowed", denied.to_string()).with("rule", rule.as_str()),
+            Some(rule) => Problem::new(ProblemKind::NOT_ALLOWED, denied.to_string()).with("rule", rule.as_str()),
             None => NotSignedIn::Unavailable.into(),
         }
     }
@@ -352,10 +379,10 @@ impl IntoResponse for Problem {
         if let Some(pause) = self.retry_after() {
             headers.insert(header::RETRY_AFTER, pause.as_secs().into());
         }
-        if kind.name == "unsupported-encoding" {
+        if self.is(ProblemKind::UNSUPPORTED_ENCODING) {
             headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         }
-        if kind.name == "not-signed-in" {
+        if self.is(ProblemKind::NOT_SIGNED_IN) {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         (kind.status, headers, Extension(self), body).into_response()

@@ -4,7 +4,9 @@
 use super::partitions_of;
 use crate::{
     api::{
-        http::{Call, Command, Json, Paging, Path, Problem, Query, Routes, ServicePartition, get, post, time},
+        http::{
+            Call, Command, Json, Paging, Path, Problem, ProblemKind, Query, Routes, ServicePartition, get, post, time,
+        },
         streams::RecordJson,
     },
     engine::calls::derived_id,
@@ -190,7 +192,7 @@ fn locate<'i>(call: &Call, id: &'i str) -> Result<(ServicePartition<'i>, u64), P
 }
 
 fn unknown(id: &str) -> Problem {
-    Problem::new("unknown-dead-letter", format!("dead letter {id} does not exist")).with("id", id)
+    Problem::new(ProblemKind::UNKNOWN_DEAD_LETTER, format!("dead letter {id} does not exist")).with("id", id)
 }
 
 /// Selects dead letters. Fields that are `None` match all.
@@ -305,7 +307,7 @@ impl RedriveResult {
             // Webhooks also queue their `expired` calls.
             Ok(_) if reason == "undeliverable" || at.service == "webhook" => self.queued += 1,
             Ok(_) => self.redriven += 1,
-            Err(problem) if problem.is("fault") => self.failed += 1,
+            Err(problem) if problem.is(ProblemKind::FAULT) => self.failed += 1,
             Err(problem) => return Err(problem),
         }
         Ok(())
@@ -330,7 +332,7 @@ async fn redrive_all(call: Call, filter: Option<Json<Filter>>) -> Result<Respons
     for letter in find_all(&call, &filter).await? {
         match result.retry(&call, letter.place(), letter.number, &letter.reason).await {
             // Another request has retried or discarded it in the meantime.
-            Err(problem) if problem.is("dead-letter-settled") => {}
+            Err(problem) if problem.is(ProblemKind::DEAD_LETTER_SETTLED) => {}
             other => other?,
         }
     }

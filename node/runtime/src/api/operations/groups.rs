@@ -2,7 +2,7 @@
 use crate::{
     api::{
         entrance,
-        http::{Call, Json, Path, Problem, Routes, delete, get, post, time},
+        http::{Call, Json, Path, Problem, ProblemKind, Routes, delete, get, post, time},
     },
     groups::{GroupError, Groups, ResetTo, summary},
     security::access::{Right, consumer_of},
@@ -128,7 +128,7 @@ fn groups(call: &Call) -> Result<Groups, Problem> {
 fn problem(error: GroupError, name: &str) -> Problem {
     match error {
         GroupError::Refused(Verdict::UnknownGroup) => Problem::unknown("group", name),
-        GroupError::Refused(Verdict::NotEmpty) => Problem::new("group-not-empty", error.to_string()),
+        GroupError::Refused(Verdict::NotEmpty) => Problem::new(ProblemKind::GROUP_NOT_EMPTY, error.to_string()),
         GroupError::Refused(_) => Problem::rule("group", error.to_string()),
         GroupError::Log(error) => error.into(),
     }

@@ -2,7 +2,7 @@
 //! the `evolve` function of the service.
 use super::dead_letters as letters;
 use crate::{
-    api::http::{Call, Json, Path, Problem, Query, Routes, ServicePartition, get, idempotency, time},
+    api::http::{Call, Json, Path, Problem, ProblemKind, Query, Routes, ServicePartition, get, idempotency, time},
     engine::calls::{AggregateHistory, HistoryEvent, ReplayEnd},
     security::access::Right,
     service::{Decoder, Ticket, partition_of},
@@ -144,7 +144,7 @@ async fn aggregate_at<'s>(
     if !call.services().names().contains(&service) {
         let detail =
             format!("this node lacks the rules of service {service}: ask a node that runs it, as `members` shows");
-        return Err(Problem::new("not-found", detail).with("id", service).with("service", service));
+        return Err(Problem::new(ProblemKind::NOT_FOUND, detail).with("id", service).with("service", service));
     }
 
     let key = match call.state().key_lookups.get(service) {
@@ -163,7 +163,7 @@ async fn aggregate_at<'s>(
             Moment::Time(time) => format!(" up to {}", time::show(time)),
         };
         let detail = format!("{key} has no events in {at}{when}");
-        return Err(Problem::new("unknown-aggregate", detail).with("id", key));
+        return Err(Problem::new(ProblemKind::UNKNOWN_AGGREGATE, detail).with("id", key));
     }
     Ok(PastAggregate { at, key, replayed })
 }
@@ -201,7 +201,9 @@ async fn replay_end(call: &Call, at: ServicePartition<'_>, moment: Moment) -> Re
     if start > 0 {
         let why =
             format!("the events before offset {start} of {at} are deleted, and states cannot be computed without them");
-        return Err(Problem::new("no-longer-kept", why).with("partition", at.to_string()).with("start", start));
+        return Err(Problem::new(ProblemKind::NO_LONGER_KEPT, why)
+            .with("partition", at.to_string())
+            .with("start", start));
     }
     let all = ReplayEnd { end, time: Timestamp(u64::MAX) };
     match moment {

@@ -1,6 +1,6 @@
 //! Lists the current states of the aggregates of a service.
 use crate::{
-    api::http::{Access, Call, Paging, Path, Problem, Query, Routes, get},
+    api::http::{Access, Call, Paging, Path, Problem, ProblemKind, Query, Routes, get},
     engine::calls::Selection,
     service::{Page, Raw},
 };
@@ -41,7 +41,9 @@ async fn list(
 ) -> Result<Response, Problem> {
     let service = service.as_str();
     if !call.services().names().contains(&service) && call.service_partitions(Some(service)).is_empty() {
-        return Err(Problem::new("unknown-topic", format!("service {service} does not exist")).with("id", service));
+        return Err(
+            Problem::new(ProblemKind::UNKNOWN_TOPIC, format!("service {service} does not exist")).with("id", service)
+        );
     }
 
     let page = paging.fill(|after, limit| fetch(&call, service, &query.prefix, after, limit), |_| true).await?;

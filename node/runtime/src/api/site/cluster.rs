@@ -1,6 +1,6 @@
 //! `GET /_corduroy/cluster` and `/_corduroy/diagnostics`: the state of the cluster, collected from all nodes.
 use crate::{
-    api::http::{Call, Json, Problem, Query, Routes, get, time},
+    api::http::{Call, Json, Problem, ProblemKind, Query, Routes, get, time},
     monitoring::status::{ClusterReport, Diagnostics, Status},
     security::access::Right,
 };
@@ -109,5 +109,5 @@ async fn status(call: Call, State(connection): State<AdminConnection>) -> Result
 }
 
 pub(super) fn unreachable(error: Error) -> Problem {
-    Problem::new("no-quorum", error.to_string()).with("partition", "_cluster/0")
+    Problem::new(ProblemKind::NO_QUORUM, error.to_string()).with("partition", "_cluster/0")
 }

@@ -5,7 +5,7 @@
 use crate::{
     api::{
         console,
-        http::{Conventions, Json, Problem, RawBody, Routes, SIGN_IN, access::ReceivingNode, get, post},
+        http::{Conventions, Json, Problem, ProblemKind, RawBody, Routes, SIGN_IN, access::ReceivingNode, get, post},
     },
     program,
     security::{
@@ -109,12 +109,12 @@ async fn sign_in(
     };
     let principal = match token {
         Ok(token) => authenticate_token(shared.guard(), token.as_deref()).await.map_err(Problem::from),
-        Err(reason) => Err(Problem::new("not-signed-in", reason)),
+        Err(reason) => Err(Problem::new(ProblemKind::NOT_SIGNED_IN, reason)),
     };
     // A session ends with the current token of its name, so it would outlast an earlier one.
     let principal = principal.and_then(|principal| match shared.opened() {
         Some(log) if principal.is_replaced(log) => {
-            Err(Problem::new("not-signed-in", "this token was renewed: sign in with the new one"))
+            Err(Problem::new(ProblemKind::NOT_SIGNED_IN, "this token was renewed: sign in with the new one"))
         }
         _ => Ok(principal),
     });

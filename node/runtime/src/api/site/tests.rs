@@ -361,7 +361,7 @@ fn sums() -> Routes {
     async fn list(sums: Caller<Sums>) -> Result<Json<Value>, Problem> {
         Ok(Json(json!(sums.list("", "", 2).await?)))
     }
-    let own_refusal = async || Problem::new("too-many", "said the handler");
+    let own_refusal = async || Problem::new(TOO_MANY, "said the handler");
     Routes::new()
         .route("/sums", [get(list), put(own_refusal)])
         .needs(Right::Metrics)

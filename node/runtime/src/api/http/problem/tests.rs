@@ -35,11 +35,18 @@ fn kinds_are_valid_and_unique() {
 #[tokio::test]
 async fn kind_of_the_program_sets_status_type_and_page() {
     let kinds = ProblemKinds(vec![SOLD_OUT.retryable()]);
-    let (headers, body) = respond(Problem::new("sold-out", "row 3 is full").with_kinds(&kinds)).await;
+    let (headers, body) = respond(Problem::from(Refusal::new("sold-out", "row 3 is full")).with_kinds(&kinds)).await;
     let expected = json!({ "type": "/_corduroy/problems/sold-out", "title": "Sold out", "status": 410, "detail": "row 3 is full" });
     assert_eq!(body, expected);
     assert_eq!(headers["retry-after"], "1");
     assert!(page(&SOLD_OUT).contains("<p>No &lt;seat&gt;.</p>"));
+}
+
+#[test]
+fn name_of_a_refusal_does_not_select_its_status() {
+    let status = |refusal| Problem::from(refusal).status();
+    assert_eq!(status(Refusal::new("unknown-currency", "no such currency")), StatusCode::CONFLICT);
+    assert_eq!(status(Refusal::not_found("no such show")), StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
