@@ -14,7 +14,7 @@ use self::{
 };
 use crate::driver::{Failure, Listener, Outcome, SeededRng, Shrinker, Simulator};
 use corduroy_log::{NewTopic, NodeId, Term, testing, world::panic_message};
-use corduroy_runtime::testing::{Sim, SimServices};
+use corduroy_runtime::testing::{ServiceSim, SimServices};
 use futures::future::join_all;
 use std::{cell::Cell, fmt, panic::AssertUnwindSafe, time::Duration};
 
@@ -83,7 +83,7 @@ impl Simulator for LinksSim {
     }
 
     fn run(&self, plan: &Plan, listener: Option<Listener>) -> Outcome<Tally> {
-        let sim = Sim::seed(plan.seed);
+        let sim = ServiceSim::seed(plan.seed);
         if let Some(listener) = listener {
             sim.world().listen(listener);
         }
@@ -126,7 +126,7 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    async fn start(sim: &'a Sim, plan: &'a Plan) -> Result<Self, String> {
+    async fn start(sim: &'a ServiceSim, plan: &'a Plan) -> Result<Self, String> {
         let nodes = plan.network.size;
         let services = sim.cluster(nodes, |node| node.service_with(Orders, 1).service_with(Ledger, 1)).await;
         let created = services.logs().create_topic(NewTopic::new(TOPIC, nodes as u32)).await;

@@ -21,7 +21,7 @@ use corduroy_log::{
 };
 use corduroy_runtime::{
     service::Contract as _,
-    testing::{Sim, SimServices},
+    testing::{ServiceSim, SimServices},
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{fmt, panic::AssertUnwindSafe, time::Duration};
@@ -136,7 +136,7 @@ impl Simulator for SpaceSim {
     }
 
     fn run(&self, plan: &Plan, listener: Option<Listener>) -> Outcome<Tally> {
-        let sim = Sim::seed(plan.seed);
+        let sim = ServiceSim::seed(plan.seed);
         if let Some(listener) = listener {
             sim.world().listen(listener);
         }
@@ -195,7 +195,7 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    async fn start(sim: &'a Sim, plan: &'a Plan) -> Result<Self, String> {
+    async fn start(sim: &'a ServiceSim, plan: &'a Plan) -> Result<Self, String> {
         let services = sim.cluster_with(3, |node| node.service(Till).service(Ledger), adjust).await;
         let logs = services.logs().clone();
         // A backup copies them in this order.

@@ -18,7 +18,7 @@ use corduroy_log::{
 };
 use corduroy_runtime::{
     calls::CommandError,
-    testing::{Sim, SimServices},
+    testing::{ServiceSim, SimServices},
 };
 use futures::future::join_all;
 use std::{fmt, panic::AssertUnwindSafe, sync::Arc, time::Duration};
@@ -131,7 +131,7 @@ impl Simulator for WeeksSim {
     }
 
     fn run(&self, plan: &Plan, listener: Option<Listener>) -> Outcome<Tally> {
-        let sim = Sim::seed(plan.seed);
+        let sim = ServiceSim::seed(plan.seed);
         if let Some(listener) = listener {
             sim.world().listen(listener);
         }
@@ -192,7 +192,7 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    async fn start(sim: &'a Sim, plan: &'a Plan) -> Result<Self, String> {
+    async fn start(sim: &'a ServiceSim, plan: &'a Plan) -> Result<Self, String> {
         let bank = Arc::<Bank>::default();
         let called = bank.clone();
         let services = sim.cluster(3, move |node| called.add_to(node)).await;

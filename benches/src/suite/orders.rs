@@ -3,7 +3,7 @@ use corduroy::cli::Failure;
 use corduroy_log::world::real::RealWorld;
 use corduroy_runtime::{
     calls::{CommandOptions, Services},
-    service::Ticket,
+    service::CommandId,
 };
 use corduroy_shop::order::rules::Order;
 use corduroy_shop_proto::order::{self as pb, Kind, command::Command};
@@ -51,7 +51,7 @@ async fn deliver_order(services: &Services<RealWorld>, number: u64) -> Result<()
     let customer = format!("customer-{}", number / ORDERS_PER_CUSTOMER);
     let place = pb::Place { customer, kind: Kind::Value.into(), net: 15_000, ..pb::Place::default() };
     for command in [Command::Place(place), Command::MarkDelivered(pb::MarkDelivered {})] {
-        let options = CommandOptions::new(Ticket(Uuid::now_v7().into_bytes()));
+        let options = CommandOptions::new(CommandId(Uuid::now_v7().into_bytes()));
         let answer = services.command::<Order>(&key, &pb::Command { command: Some(command) }, &options).await;
         answer.map_err(|error| Failure::refused(format!("order {number}: {error}")))?;
     }

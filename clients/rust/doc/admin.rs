@@ -1,3 +1,3 @@
  # fn main() -> Result<(), Box<dyn std::error::Error>> { corduroy_runtime::testing::block_on(async {
- # let cluster = corduroy_runtime::testing::Cluster::start(3).await?;
+ # let cluster = corduroy_runtime::testing::LocalCluster::start(3).await?;
  # let admin = corduroy_client::Admin::new(cluster.admin(), std::time::Duration::from_secs(15))?;

@@ -34,7 +34,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Configures a [`Client`]. Created by [`Client::builder`].
 #[derive(Clone, Debug)]
-pub struct Builder {
+pub struct ClientBuilder {
     endpoints: Vec<String>,
     credentials: Option<Credentials>,
     timeout: Duration,
@@ -43,9 +43,9 @@ pub struct Builder {
     name: Option<String>,
 }
 
-impl Builder {
+impl ClientBuilder {
     /// gRPC addresses (`host:port`) of some nodes. One reachable node is enough; the client discovers the others.
-    /// Default: those of the [credentials](Builder::credentials).
+    /// Default: those of the [credentials](ClientBuilder::credentials).
     ///
     /// ```
     /// let builder = corduroy_client::Client::builder().endpoints(["127.0.0.1:7001", "127.0.0.1:7002"]);
@@ -168,7 +168,7 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Inner {
-    options: Builder,
+    options: ClientBuilder,
     pool: Pool,
     routes: Routes,
     searches: LeaderSearches,
@@ -213,8 +213,8 @@ impl Client {
     ///     .await?;
     /// # Ok(()) }) }
     /// ```
-    pub fn builder() -> Builder {
-        Builder {
+    pub fn builder() -> ClientBuilder {
+        ClientBuilder {
             endpoints: Vec::new(),
             credentials: None,
             timeout: Duration::from_secs(15),

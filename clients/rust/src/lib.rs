@@ -40,10 +40,10 @@
 //! producer, subscription, consumer ─▶ long-lived streams with the same rules ───────────┘
 //! ```
 //!
-//! Every call has a deadline ([`Builder::timeout`]). Keepalive pings detect half-open connections. If a leader is
+//! Every call has a deadline ([`ClientBuilder::timeout`]). Keepalive pings detect half-open connections. If a leader is
 //! silent for 250 ms and another node leads by then, the client switches to that node.
 //!
-//! A cluster with a cluster key needs [credentials](Builder::credentials). Calls that it refuses are not retried, and
+//! A cluster with a cluster key needs [credentials](ClientBuilder::credentials). Calls that it refuses are not retried, and
 //! fail with [`Error::NotSignedIn`] or [`Error::NotAllowed`].
 
 mod client;
@@ -76,7 +76,7 @@ mod pool;
 
 pub use access::AccessInfo;
 pub use admin::{Admin, ClusterStatus, DiskView, NodeView, PartitionView, TopicInfo};
-pub use client::{Builder, Client};
+pub use client::{Client, ClientBuilder};
 pub use consumer::{Consumer, ConsumerBuilder, Records, StartAt};
 pub use corduroy_proto::{
     Ack, Consistency, Cursor, Header, KeyPage, NewRecord, NewTopic, Record, Retention, TimeOffset, Timestamp,
@@ -88,9 +88,9 @@ pub use group::{GroupBuilder, GroupConsumer};
 pub use members::{MoveView, ServiceView};
 pub use pool::{Channel, FORWARD_TO};
 pub use producer::{Delivery, Keyless, Producer, ProducerBuilder};
-pub use read::{Offsets, Page, ReadOptions};
+pub use read::{Offsets, ReadOptions, RecordPage};
 pub use routes::{NodeEndpoint, PartitionRoute, Topology};
-pub use services::Services;
+pub use services::ServiceClient;
 pub use session::Session;
 pub use subscribe::Subscription;
 

@@ -110,7 +110,7 @@ impl ProducerBuilder {
     }
 
     /// Maximum bytes of unacknowledged records, over all partitions. [`Producer::send`] waits while the limit is
-    /// reached. Default: the value of the client ([`crate::Builder::in_flight_bytes`]).
+    /// reached. Default: the value of the client ([`crate::ClientBuilder::in_flight_bytes`]).
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]

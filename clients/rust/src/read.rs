@@ -15,16 +15,16 @@ pub struct ReadOptions {
     pub max_records: Option<u32>,
     /// gRPC address of the only node to ask. `None`: the leader, or for non-linearizable reads also other replicas.
     pub node: Option<String>,
-    /// For [`Client::read`]: the [`Page::restore_id`] that was stored with the offset. `None`: the offset is not checked.
+    /// For [`Client::read`]: the [`RecordPage::restore_id`] that was stored with the offset. `None`: the offset is not checked.
     pub restore_id: Option<u64>,
-    /// For [`Client::read`]: the [`Page::topic_id`] that was stored with the offset. If that topic was deleted, the read fails with
+    /// For [`Client::read`]: the [`RecordPage::topic_id`] that was stored with the offset. If that topic was deleted, the read fails with
     /// `UnknownTopic`, even if a new one has its name.
     pub topic_id: Option<u32>,
 }
 
 /// A page of records, and the bounds of the partition at the time of the read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct RecordPage {
     /// Records in offset order, without gaps. Empty if there is no record at the offset yet.
     pub records: Vec<Record>,
     /// First offset that is kept.
@@ -62,7 +62,13 @@ impl Client {
     /// assert_eq!((&page.records[0].value[..], page.end_offset), (&b"paid"[..], 2));
     /// # Ok(()) }) }
     /// ```
-    pub async fn read(&self, topic: &str, partition: u32, offset: u64, options: &ReadOptions) -> Result<Page, Error> {
+    pub async fn read(
+        &self,
+        topic: &str,
+        partition: u32,
+        offset: u64,
+        options: &ReadOptions,
+    ) -> Result<RecordPage, Error> {
         let (consistency, session_offset) = options.consistency.to_wire();
         let request = v1::ReadRequest {
             topic: topic.to_owned(),
@@ -81,7 +87,7 @@ impl Client {
                 async move { Ok(node.read(request).await?.into_inner()) }
             })
             .await?;
-        Ok(Page {
+        Ok(RecordPage {
             records: answer.records.into_iter().map(Into::into).collect(),
             start_offset: answer.start_offset,
             end_offset: answer.end_offset,

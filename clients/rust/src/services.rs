@@ -29,7 +29,7 @@ const KEY: &str = "idempotency-key";
 ///
 /// Reads see at least all changes that this value and its clones have made or read before, at any node.
 #[derive(Clone, Debug)]
-pub struct Services {
+pub struct ServiceClient {
     client: Client,
     key: Option<String>,
     session: Arc<Mutex<Session>>,
@@ -37,24 +37,24 @@ pub struct Services {
 
 impl Client {
     /// Returns a client of the services of the cluster, with a new session.
-    pub fn services(&self) -> Services {
-        Services { client: self.clone(), key: None, session: Arc::default() }
+    pub fn services(&self) -> ServiceClient {
+        ServiceClient { client: self.clone(), key: None, session: Arc::default() }
     }
 }
 
-impl Services {
+impl ServiceClient {
     /// Returns a client with a fixed idempotency key (1 to 255 visible ASCII characters), for one change. Repeating
     /// that change with the same key, from any process and after a crash, returns the same answer and has no further
     /// effect. Without a fixed key, each change gets a new one.
     pub fn with_key(&self, key: impl Into<String>) -> Self {
-        Services { key: Some(key.into()), ..self.clone() }
+        ServiceClient { key: Some(key.into()), ..self.clone() }
     }
 
     /// Sends a command to an aggregate of the service with the contract `C`, and returns the reply.
     ///
     /// # Errors
     /// `Refused`: with the name that the service gives, `malformed`, or `unknown-topic`. Access is denied unless the service has
-    /// declared the command public. See also [`Services`].
+    /// declared the command public. See also [`ServiceClient`].
     pub async fn send<C: Contract>(&self, key: &str, command: &C::Command) -> Result<C::Reply, Error> {
         let command = command.to_stored_checked().map_err(|why| Error::Invalid(why.to_string()))?.into();
         let message = SendCommandRequest { service: C::NAME.into(), key: key.into(), command };
@@ -73,7 +73,7 @@ impl Services {
     /// Reads the state of an aggregate of the service with the contract `C`. `None`: it does not exist.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the state does not fit the contract. See also [`Services`].
+    /// [`Error::Invalid`] if the state does not fit the contract. See also [`ServiceClient`].
     pub async fn get<C: Contract>(&self, key: &str) -> Result<Option<C::State>, Error> {
         let message = GetStateRequest { service: C::NAME.into(), key: key.into() };
         let get = |channel, request| async move { aggregates(channel).get_state(request).await };

@@ -1,5 +1,5 @@
 //! Sessions: read your own writes from any replica.
-use crate::{Ack, Client, Consistency, Error, NewRecord, Offsets, Page, ReadOptions};
+use crate::{Ack, Client, Consistency, Error, NewRecord, Offsets, ReadOptions, RecordPage};
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -102,7 +102,13 @@ impl Session {
     /// assert_eq!(session.read("orders", 0, 0, &ReadOptions::default()).await?.records.len(), 1);
     /// # Ok(()) }) }
     /// ```
-    pub async fn read(&self, topic: &str, partition: u32, offset: u64, options: &ReadOptions) -> Result<Page, Error> {
+    pub async fn read(
+        &self,
+        topic: &str,
+        partition: u32,
+        offset: u64,
+        options: &ReadOptions,
+    ) -> Result<RecordPage, Error> {
         let page = self.client.read(topic, partition, offset, &self.options(topic, partition, options)).await?;
         self.observe(topic, partition, page.records.last().map_or(0, |last| last.offset + 1));
         Ok(page)

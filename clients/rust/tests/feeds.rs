@@ -1,6 +1,6 @@
 //! Subscriptions on a node without a replica of the partition, over real sockets between nodes in this process.
 use corduroy_client::{Admin, Client, NewRecord};
-use corduroy_runtime::testing::{Cluster, block_on};
+use corduroy_runtime::testing::{LocalCluster, block_on};
 use std::time::Duration;
 
 const TOPIC: &str = "orders";
@@ -20,7 +20,7 @@ macro_rules! take {
 #[test]
 fn subscription_without_local_replica_survives_node_restarts() -> Result<(), Box<dyn std::error::Error>> {
     block_on(async {
-        let mut cluster = Cluster::start(4).await?;
+        let mut cluster = LocalCluster::start(4).await?;
         let admin = Admin::new(cluster.admin(), Duration::from_secs(60))?;
         admin.create_topic(TOPIC, 1, Some(3)).await?;
         let client = Client::builder().endpoints(cluster.grpc()).timeout(Duration::from_secs(60)).connect().await?;

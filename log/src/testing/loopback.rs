@@ -1,4 +1,4 @@
-//! Nodes with real files, sockets and time inside a test process. `corduroy_runtime::testing::Cluster` starts whole clusters
+//! Nodes with real files, sockets and time inside a test process. `corduroy_runtime::testing::LocalCluster` starts whole clusters
 //! of them.
 use crate::{config::Config, id::NodeId, limits::Limits, partition::Partition, world::real::reserve_ports};
 use openraft::metrics::MetricsRecorder;

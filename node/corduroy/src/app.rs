@@ -5,7 +5,7 @@ use crate::{
 };
 use corduroy_runtime::{
     Builder, Node, NodeHandle, StartError,
-    config::{self, ConfigError, NodeConfig, SettingsReader, Sources},
+    config::{self, ConfigError, ConfigSources, NodeConfig, SettingsReader},
     console::ConsolePage,
     http::{ProblemKind, Routes},
     program,
@@ -198,7 +198,7 @@ impl App {
     ///
     /// # Errors
     /// As [`NodeConfig::load`].
-    pub fn load(&self, sources: &Sources) -> Result<(NodeConfig, Builder), ConfigError> {
+    pub fn load(&self, sources: &ConfigSources) -> Result<(NodeConfig, Builder), ConfigError> {
         let of_port = config::keys(|settings| with_kafka_port(Node::builder(), settings));
         let own = config::keys(|settings| self.apply_steps(settings));
         if let Some(key) = own.iter().find(|key| key.starts_with("kafka.") && of_port.contains(key)) {
@@ -270,7 +270,7 @@ mod tests {
         for key in App::new("tickets").keys().into_iter().chain(similar) {
             let own = key.clone();
             let app = App::new("tickets").node(move |node, settings| node.share(settings.switch(&own, false)));
-            let error = app.load(&Sources::default()).expect_err("taken").to_string();
+            let error = app.load(&ConfigSources::default()).expect_err("taken").to_string();
             assert!(error.contains(&format!("{key:?}, which collides with a setting")), "{error}");
         }
     }

@@ -14,7 +14,7 @@ use corduroy_client::{Admin, Client};
 use corduroy_log::Log;
 use corduroy_runtime::{
     Builder, Node,
-    config::{Flags, NodeConfig, Sources},
+    config::{ConfigSources, Flags, NodeConfig},
     os,
 };
 use std::{collections::BTreeMap, path::PathBuf, sync::atomic::AtomicUsize, time::Duration};
@@ -195,7 +195,7 @@ impl Cluster {
         let cluster_key = self.layout.key_file();
         let insecure_dev = Some(cluster_key.is_none());
         let flags = Flags { node_id: Some(id), data, cluster_key, insecure_dev, ..Flags::default() };
-        Ok(NodeConfig::load(&Sources { file: Some(self.layout.file()), flags, ..Sources::default() })?)
+        Ok(NodeConfig::load(&ConfigSources { file: Some(self.layout.file()), flags, ..ConfigSources::default() })?)
     }
 
     /// Resolves when every partition has a leader.

@@ -73,7 +73,7 @@ impl HttpResponse {
 #[derive(Clone, Debug)]
 pub struct RequestError {
     /// Whether the request may have taken effect.
-    pub effect: Effect,
+    pub effect: RequestEffect,
     /// Whether `why` is the answer of a node.
     is_answer: bool,
     /// The last answer of a node, or the last error if there was none, with the address of the node.
@@ -92,7 +92,7 @@ impl RequestError {
 
 /// Possible effect of a request that got no final response. Of several attempts, the greatest value counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Effect {
+pub enum RequestEffect {
     /// None: no node was reached.
     NotSent,
     /// None: a node received the request and refused to process it.
@@ -219,7 +219,7 @@ impl HttpClient {
         &self.nodes[node % self.nodes.len()]
     }
 
-    fn error(&self, node: usize, effect: Effect, why: impl fmt::Display) -> RequestError {
+    fn error(&self, node: usize, effect: RequestEffect, why: impl fmt::Display) -> RequestError {
         RequestError { effect, is_answer: false, why: format!("{}: {why}", self.address(node)) }
     }
 
@@ -244,11 +244,11 @@ impl HttpClient {
             builder = builder.header("content-type", "application/json");
         }
         let request = builder.body(Full::new(request.body.clone().unwrap_or_default()));
-        let request = request.map_err(|error| self.error(node, Effect::NotSent, error))?;
+        let request = request.map_err(|error| self.error(node, RequestEffect::NotSent, error))?;
         let response = self.client.request(request).await.map_err(|error| match error.is_connect() {
             // The connector names the address itself.
-            true => RequestError { effect: Effect::NotSent, is_answer: false, why: root_cause(&error) },
-            false => self.error(node, Effect::Unknown, root_cause(&error)),
+            true => RequestError { effect: RequestEffect::NotSent, is_answer: false, why: root_cause(&error) },
+            false => self.error(node, RequestEffect::Unknown, root_cause(&error)),
         })?;
         Ok(response.map(Body::new))
     }
@@ -265,13 +265,14 @@ impl HttpClient {
     ) -> Result<HttpResponse, RequestError> {
         let exchange = async {
             let (parts, body) = self.open(node, request).await?.into_parts();
-            let body = body.collect().await.map_err(|error| self.error(node, Effect::Unknown, root_cause(&error)))?;
+            let body =
+                body.collect().await.map_err(|error| self.error(node, RequestEffect::Unknown, root_cause(&error)))?;
             let body = body.to_bytes();
             let text = |_| if body.is_empty() { Value::Null } else { String::from_utf8_lossy(&body).into() };
             let body = serde_json::from_slice(&body).unwrap_or_else(text);
             Ok(HttpResponse { status: parts.status.as_u16(), headers: parts.headers, body })
         };
-        let late = |_| self.error(node, Effect::Unknown, format!("no answer within {time_limit:.0?}"));
+        let late = |_| self.error(node, RequestEffect::Unknown, format!("no answer within {time_limit:.0?}"));
         timeout(time_limit, exchange).await.map_err(late)?
     }
 
@@ -291,11 +292,11 @@ impl HttpClient {
         let began = Instant::now();
         let round = self.nodes.len() as u32;
         let why = format!("a timeout of {time_limit:?} is too short");
-        let mut error = RequestError { effect: Effect::NotSent, is_answer: false, why };
+        let mut error = RequestError { effect: RequestEffect::NotSent, is_answer: false, why };
         let mut without_route = 0;
         for attempt in 0.. {
             let left = time_limit.saturating_sub(began.elapsed());
-            if left.is_zero() || (attempt == round && error.effect == Effect::NotSent) {
+            if left.is_zero() || (attempt == round && error.effect == RequestEffect::NotSent) {
                 break;
             }
             let node = first + attempt as usize;
@@ -319,7 +320,7 @@ impl HttpClient {
                 },
                 Err(error) => error,
             };
-            if request.is_at_most_once && last.effect == Effect::Unknown {
+            if request.is_at_most_once && last.effect == RequestEffect::Unknown {
                 return Err(last);
             }
             without_route = 0;
@@ -350,13 +351,13 @@ impl HttpClient {
 
 /// The possible effect of a request that got a response with this status, if it should be sent again. `None`: the
 /// response is final. `earlier`: the possible effect of earlier attempts.
-fn effect_to_retry(status: u16, earlier: Effect) -> Option<Effect> {
+fn effect_to_retry(status: u16, earlier: RequestEffect) -> Option<RequestEffect> {
     match status {
         // The node found no leader, or lost it. Another node, or the same one a little later, may find one.
-        503 => Some(Effect::None),
-        502 | 504 => Some(Effect::Unknown),
+        503 => Some(RequestEffect::None),
+        502 | 504 => Some(RequestEffect::Unknown),
         // This attempt was refused: too many requests, or a full disk. An earlier one may still take effect.
-        429 | 507 if earlier == Effect::Unknown => Some(Effect::None),
+        429 | 507 if earlier == RequestEffect::Unknown => Some(RequestEffect::None),
         _ => None,
     }
 }
@@ -437,7 +438,7 @@ mod tests {
         }
 
         let client = HttpClient::new(nodes);
-        for (is_at_most_once, expected) in [(false, Ok(200)), (true, Err(Effect::Unknown))] {
+        for (is_at_most_once, expected) in [(false, Ok(200)), (true, Err(RequestEffect::Unknown))] {
             let request = HttpRequest { is_at_most_once, ..HttpRequest::post("/", "key") };
             let sent = client.send(0, &request, Duration::from_secs(60)).await;
             assert_eq!(sent.map(|(response, _)| response.status).map_err(|error| error.effect), expected);
@@ -476,11 +477,11 @@ mod tests {
     #[test]
     fn refusal_after_an_unknown_outcome_is_not_final() {
         for status in [429, 507] {
-            assert_eq!(effect_to_retry(status, Effect::None), None);
-            assert_eq!(effect_to_retry(status, Effect::Unknown), Some(Effect::None));
+            assert_eq!(effect_to_retry(status, RequestEffect::None), None);
+            assert_eq!(effect_to_retry(status, RequestEffect::Unknown), Some(RequestEffect::None));
         }
-        assert_eq!(effect_to_retry(503, Effect::NotSent), Some(Effect::None));
-        assert_eq!(effect_to_retry(504, Effect::NotSent), Some(Effect::Unknown));
-        assert_eq!(effect_to_retry(409, Effect::Unknown), None, "a refusal by the service is final");
+        assert_eq!(effect_to_retry(503, RequestEffect::NotSent), Some(RequestEffect::None));
+        assert_eq!(effect_to_retry(504, RequestEffect::NotSent), Some(RequestEffect::Unknown));
+        assert_eq!(effect_to_retry(409, RequestEffect::Unknown), None, "a refusal by the service is final");
     }
 }

@@ -3,7 +3,7 @@ use crate::{
     cli::block_on,
     connect::CredentialsArgs,
     exit::{self, Failure},
-    http_client::{Effect, HttpClient, HttpRequest, HttpResponse, RequestError, parse_address},
+    http_client::{HttpClient, HttpRequest, HttpResponse, RequestEffect, RequestError, parse_address},
     output::{self, Format, Output},
 };
 use corduroy_client::Error;
@@ -236,15 +236,15 @@ async fn fetch(args: &HttpArgs, client: &HttpClient, request: &Request, path: &s
         ..HttpRequest::default()
     };
     let failure = |error: RequestError| match error.effect {
-        Effect::NotSent => Error::Unreachable(error.into()).into(),
-        Effect::Unknown if request.is_at_most_once => {
+        RequestEffect::NotSent => Error::Unreachable(error.into()).into(),
+        RequestEffect::Unknown if request.is_at_most_once => {
             Error::UnknownOutcome(format!("{error}; check whether it has taken effect before you repeat it")).into()
         }
-        Effect::Unknown if request.method != "GET" => Error::UnknownOutcome(format!(
+        RequestEffect::Unknown if request.method != "GET" => Error::UnknownOutcome(format!(
             "{error}; to get the result, repeat the command with --idempotency-key {key}"
         ))
         .into(),
-        Effect::None | Effect::Unknown => Failure::refused(error),
+        RequestEffect::None | RequestEffect::Unknown => Failure::refused(error),
     };
 
     // Its only attempt must not go to a node that hangs.

@@ -10,7 +10,7 @@ use crate::{
     },
 };
 use corduroy_log::{Log, NewRecord, Timestamp, testing::free_port};
-use corduroy_runtime::testing::Cluster;
+use corduroy_runtime::testing::LocalCluster;
 use std::time::Duration;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -101,7 +101,7 @@ async fn sequences_and_offsets_survive_failures() {
 
 async fn script() {
     let config = || KafkaConfig { listen: free_port().unwrap(), advertise: None, auto_create_partitions: 1 };
-    let mut cluster = Cluster::with(5, move |node| config().add_to(node)).await.unwrap();
+    let mut cluster = LocalCluster::with(5, move |node| config().add_to(node)).await.unwrap();
     let first = cluster.node(1).unwrap().log();
     while first.members().iter().any(|member| member.kafka.is_empty()) {
         sleep(PAUSE).await;

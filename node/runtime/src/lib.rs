@@ -4,10 +4,10 @@
 //! own, and starts a node in it:
 //!
 //! ```no_run
-//! use corduroy_runtime::{Node, config::{NodeConfig, Sources}};
+//! use corduroy_runtime::{Node, config::{NodeConfig, ConfigSources}};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let sources = Sources { file: Some("node.toml".into()), ..Sources::default() };
+//! let sources = ConfigSources { file: Some("node.toml".into()), ..ConfigSources::default() };
 //! Node::builder().config(NodeConfig::load(&sources)?).run().await?;
 //! # Ok(())
 //! # }

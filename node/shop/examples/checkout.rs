@@ -1,7 +1,7 @@
 //! Buys one piece of an item at the demo shop of `cargo run -- up`. Create customers and items first:
 //!
 //!     curl -X POST localhost:8001/payment/batch_init/10/1000 localhost:8001/stock/batch_init/10/50/250
-use corduroy_client::{Client, Error, Services};
+use corduroy_client::{Client, Error, ServiceClient};
 use corduroy_shop_proto::{
     order::{self, Checkout, Line, OrderContract, Place, command::Command},
     payment::PaymentContract,
@@ -23,7 +23,7 @@ async fn main() -> Result<(), Error> {
 }
 
 /// Places an order and checks it out. Returns its total in cents. The customer pays once, even if nodes fail meanwhile.
-pub(crate) async fn buy(shop: &Services, order_id: &str, customer: &str, item: &str) -> Result<i64, Error> {
+pub(crate) async fn buy(shop: &ServiceClient, order_id: &str, customer: &str, item: &str) -> Result<i64, Error> {
     let Some(State::Item(offer)) = shop.get::<StockContract>(item).await?.and_then(|found| found.state) else {
         return Err(Error::Invalid(format!("item {item} does not exist")));
     };

@@ -106,7 +106,7 @@ fn read_authorities(file: &Path) -> Result<Vec<CertificateDer<'static>>, String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_runtime::config::{NodeConfig, Sources};
+    use corduroy_runtime::config::{ConfigSources, NodeConfig};
     use std::io::Write as _;
 
     const NODE: &str = "cluster_id = \"01920000-0000-7000-8000-000000000001\"\nnode_id = 1\ndata = \"data\"\ninsecure_dev = true\n\
@@ -115,7 +115,7 @@ mod tests {
     fn load(text: &str) -> Result<WebhookConfig, String> {
         let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
         write!(file, "{NODE}{text}").expect("written");
-        let sources = Sources { file: Some(file.path().into()), ..Sources::default() };
+        let sources = ConfigSources { file: Some(file.path().into()), ..ConfigSources::default() };
         let loaded = NodeConfig::load_with(&sources, |reader| WebhookConfig::read(reader, Vec::new()));
         Ok(loaded.map_err(|error| error.to_string().replace(&file.path().display().to_string(), "FILE"))?.1)
     }

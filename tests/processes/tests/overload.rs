@@ -5,7 +5,7 @@ use corduroy_client::{Admin, ReadOptions};
 use corduroy_proto::v1::{self, log_client::LogClient};
 use corduroy_runtime::{
     Node,
-    config::{Flags, NodeConfig, Sources},
+    config::{ConfigSources, Flags, NodeConfig},
 };
 use std::{
     collections::BTreeMap,
@@ -152,7 +152,8 @@ impl BlockableNode {
             ..Flags::default()
         };
         let file = Some(cluster.dir().join("cluster.toml"));
-        let config = NodeConfig::load(&Sources { file, flags, ..Sources::default() }).expect("a configuration");
+        let config =
+            NodeConfig::load(&ConfigSources { file, flags, ..ConfigSources::default() }).expect("a configuration");
         let (block, blocked) = oneshot::channel();
         let (release, released) = mpsc::channel();
         let node = thread::spawn(move || {

@@ -17,7 +17,7 @@ use corduroy::{
     contract,
 };
 use corduroy_client::{Client, Error};
-use corduroy_runtime::{Registry, testing::Sim};
+use corduroy_runtime::{Registry, testing::ServiceSim};
 use std::{
     path::Path,
     sync::{
@@ -237,7 +237,7 @@ async fn rehearse(backup: &Path) {
 }
 
 fn simulate(backup: &Path) {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let cluster = sim.cluster_from_backup(backup, 3, |node| node.service(Billing)).await;
         let accounts = cluster.aggregates::<Billing>(3).await;
         assert_eq!(accounts["0"].total, 10 * accounts["0"].charges);

@@ -5,7 +5,7 @@ use corduroy_runtime::{
     Registry,
     calls::{CommandOptions, Services},
     service::Consistency,
-    testing::{Sim, SimServices},
+    testing::{ServiceSim, SimServices},
 };
 use corduroy_shop::{activity::rules::Activity, order::rules::Order, settings::Settings};
 use corduroy_shop_proto::order::{self as pb, command::Command};
@@ -22,7 +22,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Starts three simulated nodes that take orders and count them. Cancelled orders are counted only by nodes that start
 /// while `count_cancelled` is true.
-async fn start_cluster(sim: &Sim, count_cancelled: Arc<AtomicBool>) -> SimServices {
+async fn start_cluster(sim: &ServiceSim, count_cancelled: Arc<AtomicBool>) -> SimServices {
     sim.cluster(3, move |node: Registry<SimWorld>| {
         let mut settings = Settings::default();
         if !count_cancelled.load(Relaxed) {
@@ -56,14 +56,14 @@ async fn simulated_counts(shop: &SimServices) -> BTreeMap<(String, u32), u64> {
 }
 
 /// Sets the clocks of all nodes to `micros` since 1970, even before they start. Returns the offset in microseconds.
-fn set_clocks(sim: &Sim, micros: u64) -> i64 {
+fn set_clocks(sim: &ServiceSim, micros: u64) -> i64 {
     use corduroy_log::world::Clock as _;
     let offset = i64::try_from(micros).unwrap() - i64::try_from(sim.world().env(1).clock.now().0).unwrap();
     set_clock_offsets(sim, offset);
     offset
 }
 
-fn set_clock_offsets(sim: &Sim, micros: i64) {
+fn set_clock_offsets(sim: &ServiceSim, micros: i64) {
     (1..=3).for_each(|node| sim.world().set_clock_offset(node, micros));
 }
 
@@ -73,7 +73,7 @@ fn activity_counts_on_the_day_of_the_event() {
     // 2034-07-01 begins.
     const MIDNIGHT: u64 = 2_035_324_800_000_000;
     for seed in 0..3 {
-        Sim::seed(seed).run(async |sim| {
+        ServiceSim::seed(seed).run(async |sim| {
             set_clocks(sim, MIDNIGHT - 20_000_000);
             let shop = start_cluster(sim, Arc::new(AtomicBool::new(true))).await;
             let (mut before, mut after) = (0, 0);
@@ -123,7 +123,7 @@ fn uncounted_activity_type_is_retried_and_counts_on_its_own_day() {
     // 2034-07-01 begins.
     const MIDNIGHT: u64 = 2_035_324_800_000_000;
     for seed in 0..3 {
-        Sim::seed(seed).run(async |sim| {
+        ServiceSim::seed(seed).run(async |sim| {
             let offset = set_clocks(sim, MIDNIGHT - 60_000_000);
             let count_cancelled = Arc::new(AtomicBool::new(false));
             let shop = start_cluster(sim, count_cancelled.clone()).await;

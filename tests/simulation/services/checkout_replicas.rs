@@ -11,7 +11,7 @@ use corduroy_proto::runtime::query_call;
 use corduroy_runtime::{
     Registry,
     calls::Services,
-    testing::{Sim, SimServices},
+    testing::{ServiceSim, SimServices},
 };
 use corduroy_shop::order::rules::Order;
 use corduroy_tests::shop_sim::{checkout_services, create_accounts_and_items};
@@ -29,7 +29,7 @@ fn order_lists_have_every_acknowledged_order_after_failovers() {
     let mut read = 0;
     let seeds = u64::from(rounds(1, 4));
     for seed_number in 0..seeds {
-        Sim::seed(seed_number).run(async |sim| {
+        ServiceSim::seed(seed_number).run(async |sim| {
             let checkpoints = |config: &mut corduroy_log::Config| config.timing.checkpoint_interval = 2 * SECOND;
             let shop = sim.cluster_with(3, |node| checkout_services(node, None), checkpoints).await;
             create_accounts_and_items(&shop, 60, 25).await.unwrap();
@@ -103,7 +103,7 @@ fn state_from_checkpoint_and_log_tail_equals_full_replay() {
     let mut timers = 0;
     let kills = u64::from(rounds(3, 6));
     for seed_number in 20..20 + u64::from(rounds(1, 3)) {
-        Sim::seed(seed_number).run(async |sim| {
+        ServiceSim::seed(seed_number).run(async |sim| {
             let checkpoints = |config: &mut corduroy_log::Config| {
                 config.timing.checkpoint_interval = if config.node == 3 { 3_600 * SECOND } else { SECOND };
             };

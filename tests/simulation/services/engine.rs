@@ -10,8 +10,10 @@ use corduroy_proto::runtime::{self as pb, DeadLetter, query_call::What};
 use corduroy_runtime::{
     calls::{CommandError, CommandOptions, Services},
     config::ServiceConfig,
-    service::{At, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, Ticket, contract, partition_of},
-    testing::{Sim, SimServices},
+    service::{
+        At, CommandId, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, contract, partition_of,
+    },
+    testing::{ServiceSim, SimServices},
 };
 use corduroy_shop::payment::rules::Payment;
 use corduroy_tests::shop_sim::{
@@ -28,7 +30,7 @@ use std::{
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
 
-async fn shop(sim: &Sim) -> SimServices {
+async fn shop(sim: &ServiceSim) -> SimServices {
     let checkpoints = |config: &mut corduroy_log::Config| config.timing.checkpoint_interval = 2 * SECOND;
     sim.cluster_with(3, |node| node.service(Till).service(Ledger), checkpoints).await
 }
@@ -47,7 +49,7 @@ fn commands_events_and_timers_take_effect_once_across_leaders() {
 #[test]
 fn failing_command_becomes_dead_letter_and_waits_for_operator() {
     for seed in 0..4 {
-        Sim::seed(seed).run(async |sim| {
+        ServiceSim::seed(seed).run(async |sim| {
             let shop = shop(sim).await;
             let refused = shop.command::<Till>("till-1", &Pay { amount: POISON }).await;
             let Err(CommandError::Refused(refusal)) = refused else { panic!("{refused:?}") };
@@ -83,7 +85,7 @@ fn failing_command_becomes_dead_letter_and_waits_for_operator() {
                 assert_eq!(letter.reason, "fault");
                 let (redrive, discard, again) = (shop.id(), shop.id(), shop.id());
                 let settled = shop.on(2, async move |services: Services<SimWorld>| {
-                    let options = |id: Ticket| CommandOptions::new(id);
+                    let options = |id: CommandId| CommandOptions::new(id);
                     let redriven = services.redrive("till", partition, letter.id, &options(redrive)).await;
                     let discarded = services.discard("till", partition, letter.id, "wrong", &options(discard)).await;
                     (redriven, discarded, services.redrive("till", partition, letter.id, &options(again)).await)
@@ -107,7 +109,7 @@ fn failing_command_becomes_dead_letter_and_waits_for_operator() {
 /// its input.
 #[test]
 fn dead_letter_beyond_the_list_limit_can_be_read_by_its_id() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let shop = shop(sim).await;
         let looked = shop.on(1, async |services: Services<SimWorld>| {
             let wrong = async || {
@@ -135,7 +137,7 @@ fn dead_letter_beyond_the_list_limit_can_be_read_by_its_id() {
 fn command_without_quorum_is_answered_within_four_seconds() {
     const COMMANDS: u64 = 12;
     for seed in 0..4 {
-        Sim::seed(seed).run(async |sim| {
+        ServiceSim::seed(seed).run(async |sim| {
             let shop = shop(sim).await;
             let leader = shop.leader::<Till>("till-1").await;
             let others: Vec<_> = (1..=3).filter(|node| *node != leader).collect();
@@ -192,7 +194,7 @@ fn command_is_sent_again_when_next_leader_is_elected_late() {
     let mut late = 0;
     // Some of these moments are between the arrival of the command and its answer.
     for moment in (1..40).map(|step| Duration::from_micros(50) * step) {
-        Sim::seed(3).run(async |sim| {
+        ServiceSim::seed(3).run(async |sim| {
             let shop = sim.cluster_with(4, |node| node.service(Till), |_| {}).await;
             let (leader, followers, caller) = roles_of_nodes(&shop).await;
             let id = shop.id();
@@ -230,7 +232,7 @@ fn command_is_sent_again_when_next_leader_is_elected_late() {
 #[test]
 fn commands_and_reads_wait_for_a_slow_election() {
     for (election, is_in_time) in [(3 * SECOND, true), (10 * SECOND, false)] {
-        Sim::seed(1).run(async |sim| {
+        ServiceSim::seed(1).run(async |sim| {
             let shop = sim.cluster_with(4, |node| node.service(Till), |_| {}).await;
             let (leader, followers, caller) = roles_of_nodes(&shop).await;
             sim.world().block_detours();
@@ -270,7 +272,7 @@ fn command_refused_late_is_sent_to_the_next_leader() {
 /// Sends eight payments to a leader that has just lost its followers, and returns how many are made. The followers
 /// cannot elect a leader before `election`.
 fn pay_at_leader_without_followers(seed: u64, election: Duration) -> usize {
-    Sim::seed(seed).run(async |sim| {
+    ServiceSim::seed(seed).run(async |sim| {
         // The old leader waits for its followers for two seconds. They wait for it for one.
         let slow = |config: &mut corduroy_log::Config| {
             (config.timing.election_min, config.timing.election_max) = (800 * MS, SECOND);
@@ -304,7 +306,7 @@ fn pay_at_leader_without_followers(seed: u64, election: Duration) -> usize {
 /// Their callers get the answers, not unknown outcomes.
 #[test]
 fn command_in_flight_is_answered_when_its_leader_starts_again() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let shop = sim.cluster(3, |node| node.service(Till)).await;
         let leader = shop.leader::<Till>("till-1").await;
         (1..=3).for_each(|node| sim.world().set_sync_delay(node, 50 * MS..=50 * MS));
@@ -335,7 +337,7 @@ fn command_in_flight_is_answered_when_its_leader_starts_again() {
 #[test]
 fn effects_that_can_wait_share_log_entries() {
     const PAYMENTS: u64 = 20;
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let shop = shop(sim).await;
         for _ in 0..PAYMENTS {
             shop.command::<Till>("till-1", &Pay { amount: 2 }).await.unwrap();
@@ -373,7 +375,7 @@ impl Service for Silent {
 /// not be told that there is no such service.
 #[test]
 fn command_has_unknown_outcome_if_its_topic_is_deleted() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let cluster = sim.cluster(3, |node| node.service(Silent)).await;
         let id = cluster.id();
         let asked = cluster.on(1, async move |services: Services<SimWorld>| {
@@ -393,7 +395,7 @@ fn command_has_unknown_outcome_if_its_topic_is_deleted() {
 #[test]
 fn service_without_events_asks_next_replica_after_backoff() {
     let after = |backoff: Duration| {
-        Sim::seed(5).run(async move |sim| {
+        ServiceSim::seed(5).run(async move |sim| {
             // The till runs on nodes 1 to 3, its ledger on node 4.
             let carried = |config: &mut corduroy_log::Config| {
                 config.services = vec![if config.node == 4 { "ledger" } else { "till" }.to_owned()];
@@ -442,7 +444,7 @@ fn service_without_events_asks_next_replica_after_backoff() {
 fn command_takes_effect_once_when_its_batch_commits_late() {
     let mut repeated = 0;
     for seed in 0..12_u32 {
-        Sim::seed(seed.into()).run(async |sim| {
+        ServiceSim::seed(seed.into()).run(async |sim| {
             let timeout = |config: &mut corduroy_log::Config| config.timing.append_timeout = 50 * MS;
             let shop = sim.cluster_with(3, |node| node.service(Till), timeout).await;
             shop.command::<Till>("till-1", &Pay { amount: 1 }).await.unwrap();
@@ -473,13 +475,13 @@ fn command_takes_effect_once_when_its_batch_commits_late() {
 
 #[test]
 fn full_disk_is_reported_and_earlier_answers_are_repeated() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let shop = sim.cluster(3, |node| node.service(Till)).await;
         let world = sim.world();
         let id = shop.id();
         shop.command_as::<Till>(id, "till-1", &Pay { amount: 5 }).await.unwrap();
         (1..=3).for_each(|node| world.set_disk_capacity(node, Some(world.disk_used(node) + (64 << 10))));
-        let pay = async |id: Ticket, amount: u64| {
+        let pay = async |id: CommandId, amount: u64| {
             let options = CommandOptions { is_client_key: true, ..CommandOptions::new(id) };
             let pay =
                 async move |services: Services<_>| services.command::<Till>("till-1", &Pay { amount }, &options).await;
@@ -507,14 +509,14 @@ fn full_disk_is_reported_and_earlier_answers_are_repeated() {
 /// without the offset of the one in flight.
 #[test]
 fn repeated_answer_has_no_offset_that_may_be_lost() {
-    Sim::seed(3).run(async |sim| {
+    ServiceSim::seed(3).run(async |sim| {
         let shop = sim.cluster(3, |node| node.service(Till)).await;
         let id = shop.id();
         let first = shop.command_as::<Till>(id, "till-1", &Pay { amount: 5 }).await.unwrap();
         let leader = shop.leader::<Till>("till-1").await;
         let others = (1..=3).filter(|node| *node != leader);
         others.clone().for_each(|other| sim.world().cut(leader, other));
-        let pay = async |id: Ticket, amount: u64, time_limit: Duration| {
+        let pay = async |id: CommandId, amount: u64, time_limit: Duration| {
             let options = CommandOptions { is_client_key: true, timeout: time_limit, ..CommandOptions::new(id) };
             let pay =
                 async move |services: Services<_>| services.command::<Till>("till-1", &Pay { amount }, &options).await;
@@ -580,7 +582,7 @@ fn unknown_event_kind_halts_the_nodes_that_apply_it() {
 
 /// Writes a batch at the leader of a service's partition 0, and asserts that the nodes that apply it halt.
 fn assert_batch_halts_nodes(service: &'static str, batch: CommandBatch) {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let shop = sim.cluster(3, |node| node.service(Till).service(Ledger).service_with(Payment, 4)).await;
         shop.rest().await;
         let leader = shop.logs().await_leader(service, 0).await;
@@ -604,7 +606,7 @@ fn assert_batch_halts_nodes(service: &'static str, batch: CommandBatch) {
 /// The node that receives a request may know a revocation later than the leader.
 #[test]
 fn leader_refuses_commands_for_which_the_principal_lacks_the_right() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let shop = shop(sim).await;
         let granted = shop.on(2, async |services: Services<SimWorld>| {
             for (name, token, rule) in [("ada", 1, "write:till"), ("bob", 2, "write:orders")] {
@@ -657,7 +659,7 @@ fn outcome_stays_unknown_if_the_right_is_revoked_before_a_retry() {
         let answer = Bytes::from(pb::ServiceAnswer { outcome: Some(outcome) }.encode_to_vec());
         Box::pin(async move { Ok(answer) })
     });
-    Sim::seed(1).run(async move |sim| {
+    ServiceSim::seed(1).run(async move |sim| {
         let cluster = SimCluster::with_config(sim.world(), 3, move |config| config.calls = calls.clone());
         cluster.start().await;
         cluster.create_topic(NewTopic::new(Till::NAME, 1)).await.unwrap();

@@ -6,8 +6,10 @@ use corduroy_log::{AccessGrant, Consistency, NewRecord, NewTopic, NodeId, Timest
 use corduroy_runtime::{
     calls::{CommandAnswer, CommandError, CommandOptions, Services},
     config::{ServiceConfig, StateLimits},
-    service::{At, Decide, Head, Input, Origin, Refusal, Service, Sources, Ticket, contract, partition_of, protobuf},
-    testing::{Sim, SimServices},
+    service::{
+        At, CommandId, Decide, Head, Input, Origin, Refusal, Service, Sources, contract, partition_of, protobuf,
+    },
+    testing::{ServiceSim, SimServices},
 };
 use std::{
     sync::{
@@ -80,7 +82,7 @@ fn led_by(bells: &SimServices, node: NodeId) -> usize {
 }
 
 /// Waits until a condition holds, at most for `bound` of virtual time.
-async fn within(sim: &Sim, bound: Duration, what: &str, holds: impl Fn() -> bool) {
+async fn within(sim: &ServiceSim, bound: Duration, what: &str, holds: impl Fn() -> bool) {
     let deadline = sim.world().elapsed() + bound;
     while !holds() {
         assert!(sim.world().elapsed() < deadline, "{what}");
@@ -91,7 +93,7 @@ async fn within(sim: &Sim, bound: Duration, what: &str, holds: impl Fn() -> bool
 #[test]
 fn leader_with_wrong_clock_steps_down_and_timers_fire_on_time() {
     for (seed, off) in [(1, THIRTY_DAYS), (2, -THIRTY_DAYS), (3, THIRTY_DAYS)] {
-        Sim::seed(seed).run(async |sim| {
+        ServiceSim::seed(seed).run(async |sim| {
             let bells = sim.cluster(3, |node| node.service(Bells)).await;
             let trusts = |node| bells.logs().log(node).is_some_and(|log| log.trusts_clock());
             sim.sleep(10 * SECOND).await;
@@ -138,7 +140,7 @@ async fn set_bell(
     key: &'static str,
 ) -> Result<CommandAnswer<()>, CommandError> {
     let options =
-        CommandOptions { is_client_key: true, principal: who.into(), ..CommandOptions::new(Ticket([id; 16])) };
+        CommandOptions { is_client_key: true, principal: who.into(), ..CommandOptions::new(CommandId([id; 16])) };
     let ask = async move |services: Services<_>| services.command::<Bells>(key, &Set { seconds: 1 }, &options).await;
     bells.on(1, ask).await.expect("the node runs")
 }
@@ -147,7 +149,7 @@ async fn set_bell(
 /// use no new key.
 #[test]
 fn idempotency_key_is_kept_until_expiry_despite_full_quota() {
-    Sim::seed(4).run(async |sim| {
+    ServiceSim::seed(4).run(async |sim| {
         let keep = StateLimits { client_keys: 100 * SECOND, quota: 3, ..StateLimits::default() };
         let config = ServiceConfig { keep, ..ServiceConfig::default() };
         let bells = sim.cluster(3, move |node| node.service(Bells).config(config.clone())).await;
@@ -201,7 +203,7 @@ fn idempotency_key_is_kept_until_expiry_despite_full_quota() {
 #[test]
 fn keys_in_tables_survive_restarts_and_each_user_has_a_quota() {
     const QUOTA: u8 = 60;
-    Sim::seed(4).run(async |sim| {
+    ServiceSim::seed(4).run(async |sim| {
         let keep = StateLimits { quota: QUOTA.into(), changed_bytes: 256, ..StateLimits::default() };
         let config = ServiceConfig { keep, ..ServiceConfig::default() };
         let services = move |node: corduroy_runtime::Registry<_>| node.service_with(Bells, 1).config(config.clone());
@@ -210,7 +212,7 @@ fn keys_in_tables_survive_restarts_and_each_user_has_a_quota() {
             let options = CommandOptions {
                 is_client_key: true,
                 user: Some(user.into()),
-                ..CommandOptions::new(Ticket([id; 16]))
+                ..CommandOptions::new(CommandId([id; 16]))
             };
             let ask = async move |services: Services<_>| {
                 services.command::<Bells>("key", &Set { seconds: 1 }, &options).await
@@ -244,7 +246,7 @@ fn keys_in_tables_survive_restarts_and_each_user_has_a_quota() {
 
 /// Sends a command with an idempotency key through a node. Returns whether the key was known.
 async fn is_known(bells: &SimServices, node: NodeId, id: u8) -> bool {
-    let options = CommandOptions { is_client_key: true, ..CommandOptions::new(Ticket([id; 16])) };
+    let options = CommandOptions { is_client_key: true, ..CommandOptions::new(CommandId([id; 16])) };
     let ask = async move |services: Services<_>| services.command::<Bells>("key", &Set { seconds: 1 }, &options).await;
     bells.on(node, ask).await.expect("the node runs").expect("the partition has a leader").replayed
 }
@@ -252,7 +254,7 @@ async fn is_known(bells: &SimServices, node: NodeId, id: u8) -> bool {
 /// R55: one of three nodes is dead, and the other two start with clocks that are 30 days apart.
 #[test]
 fn service_sets_no_timer_while_the_time_is_disputed() {
-    Sim::seed(6).run(async |sim| {
+    ServiceSim::seed(6).run(async |sim| {
         let bells = sim.cluster(3, |node| node.service(Bells)).await;
         (1..=3).for_each(|node| bells.kill(node));
         [2, 3].into_iter().for_each(|node| sim.world().set_clock_offset(node, THIRTY_DAYS));
@@ -273,7 +275,7 @@ fn service_sets_no_timer_while_the_time_is_disputed() {
 /// majority for a moment and continues in the same term, because its log is longer.
 #[test]
 fn key_is_remembered_when_the_clock_jumps_within_a_term() {
-    Sim::seed(6).run(async |sim| {
+    ServiceSim::seed(6).run(async |sim| {
         let bells = sim.cluster(3, |node| node.service(Bells)).await;
         let leader = bells.leader::<Bells>("key").await;
         let others: Vec<NodeId> = (1..=3).filter(|node| *node != leader).collect();
@@ -301,7 +303,7 @@ fn key_is_remembered_when_the_clock_jumps_within_a_term() {
 /// R52: all clocks are set 30 days ahead, as by a wrong time server. With the next leader, log time follows them.
 #[test]
 fn key_is_remembered_when_log_time_jumps_between_terms() {
-    Sim::seed(7).run(async |sim| {
+    ServiceSim::seed(7).run(async |sim| {
         let bells = sim.cluster(3, |node| node.service(Bells)).await;
         assert!(!is_known(&bells, 1, 1).await);
         (1..=3).for_each(|node| sim.world().set_clock_offset(node, THIRTY_DAYS));
@@ -322,7 +324,7 @@ fn key_is_remembered_when_log_time_jumps_between_terms() {
 fn key_is_kept_for_its_real_time_after_a_machine_was_paused() {
     const KEEP: Duration = Duration::from_secs(100);
     for is_corrected in [false, true] {
-        Sim::seed(6).run(async |sim| {
+        ServiceSim::seed(6).run(async |sim| {
             let keep = StateLimits { client_keys: KEEP, ..StateLimits::default() };
             let config = ServiceConfig { keep, ..ServiceConfig::default() };
             let bells = sim.cluster(3, move |node| node.service(Bells).config(config.clone())).await;
@@ -378,7 +380,7 @@ impl Service for Readers {
 /// A13, for any service: it is down for three days, and its maximum age of events is two days.
 #[test]
 fn events_expired_during_an_outage_are_dead_letters_and_can_be_redriven() {
-    Sim::seed(5).run(async |sim| {
+    ServiceSim::seed(5).run(async |sim| {
         let is_enabled = Arc::new(AtomicBool::new(false));
         let enabled = is_enabled.clone();
         let node = move |node: corduroy_runtime::Registry<_>| match enabled.load(Ordering::Relaxed) {
@@ -415,7 +417,7 @@ fn events_expired_during_an_outage_are_dead_letters_and_can_be_redriven() {
         assert_eq!(counts, [("carl".to_owned(), 1)].into(), "new events of ann wait behind the dead letter");
 
         let redriven = cluster.on(2, async |services: Services<_>| {
-            services.redrive("readers", 0, 1, &CommandOptions::new(Ticket([1; 16]))).await
+            services.redrive("readers", 0, 1, &CommandOptions::new(CommandId([1; 16]))).await
         });
         redriven.await.unwrap().unwrap();
         cluster.rest().await;

@@ -7,7 +7,7 @@ use corduroy_runtime::{
     calls::Services,
     config,
     service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract},
-    testing::{Sim, SimServices},
+    testing::{ServiceSim, SimServices},
 };
 use std::{
     sync::{
@@ -67,7 +67,7 @@ fn kept(cluster: &SimServices, topic: &str) -> (u64, u64) {
 /// The answer is read from the entry that has it.
 #[test]
 fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let keep = config::StateLimits {
             client_keys: 40 * SECOND,
             gateway_keys: 40 * SECOND,
@@ -110,7 +110,7 @@ fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
 
 #[test]
 fn idempotency_keys_expire_on_a_disk_that_their_answers_have_filled() {
-    Sim::seed(4).run(async |sim| {
+    ServiceSim::seed(4).run(async |sim| {
         let keep = config::StateLimits { client_keys: 40 * SECOND, ..config::StateLimits::default() };
         let config = config::ServiceConfig { keep, ..config::ServiceConfig::default() };
         let cluster =
@@ -138,7 +138,7 @@ async fn retain(cluster: &SimServices, topic: &'static str) {
 }
 
 /// Leaves too little space for appends on all disks.
-async fn shrink_disks(sim: &Sim, cluster: &SimServices) {
+async fn shrink_disks(sim: &ServiceSim, cluster: &SimServices) {
     // Twice, because a low disk first gets its garbage back.
     for _ in 0..2 {
         for node in cluster.logs().nodes() {
@@ -150,7 +150,7 @@ async fn shrink_disks(sim: &Sim, cluster: &SimServices) {
 
 #[test]
 fn shorter_keep_frees_old_answers_on_a_low_disk_but_not_their_keys() {
-    Sim::seed(4).run(async |sim| {
+    ServiceSim::seed(4).run(async |sim| {
         let config = Arc::new(Mutex::new(config::ServiceConfig::default()));
         let current = config.clone();
         let node = move |node: Registry<_>| node.service(Counter).config(current.lock().unwrap().clone());
@@ -184,7 +184,7 @@ fn shorter_keep_frees_old_answers_on_a_low_disk_but_not_their_keys() {
 #[test]
 fn service_catches_up_with_a_source_that_has_filled_all_disks() {
     for nodes in [1, 3] {
-        Sim::seed(nodes).run(async |sim| {
+        ServiceSim::seed(nodes).run(async |sim| {
             let is_enabled = Arc::new(AtomicBool::new(true));
             let enabled = is_enabled.clone();
             let node =
@@ -219,7 +219,7 @@ fn service_catches_up_with_a_source_that_has_filled_all_disks() {
 
 #[test]
 fn service_that_is_added_after_a_trim_says_why_it_cannot_listen() {
-    Sim::seed(2).run(async |sim| {
+    ServiceSim::seed(2).run(async |sim| {
         let is_enabled = Arc::new(AtomicBool::new(false));
         let enabled = is_enabled.clone();
         let node = move |node: Registry<_>| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };
@@ -245,7 +245,7 @@ fn service_that_is_added_after_a_trim_says_why_it_cannot_listen() {
 
 #[test]
 fn service_that_is_disabled_for_a_while_loses_no_event_and_no_state() {
-    Sim::seed(3).run(async |sim| {
+    ServiceSim::seed(3).run(async |sim| {
         let is_enabled = Arc::new(AtomicBool::new(true));
         let enabled = is_enabled.clone();
         let node = move |node: Registry<_>| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };

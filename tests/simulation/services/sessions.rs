@@ -3,8 +3,8 @@ use corduroy_log::{Consistency, NewRecord, NewTopic};
 use corduroy_proto::runtime::query_call::What;
 use corduroy_runtime::{
     calls::{CommandOptions, Services},
-    service::{At, Decide, Head, Input, Refusal, Service, Sources, Ticket, contract},
-    testing::Sim,
+    service::{At, CommandId, Decide, Head, Input, Refusal, Service, Sources, contract},
+    testing::ServiceSim,
 };
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Service for FailingReader {
 /// Discarding a dead letter writes no event, so the offset in the session token is the same before and after.
 #[test]
 fn discarded_dead_letter_is_gone_at_a_replica_that_lags() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let cluster = sim.cluster(3, |node| node.service(FailingReader)).await;
         cluster.logs().create_topic(NewTopic::new("news", 1)).await.unwrap();
         cluster.logs().append("news", 0, vec![NewRecord::new("")]).await.unwrap();
@@ -44,7 +44,7 @@ fn discarded_dead_letter_is_gone_at_a_replica_that_lags() {
         let lagging = leader % 3 + 1;
         (1..=3).filter(|node| *node != lagging).for_each(|node| sim.world().cut(node, lagging));
         let discard = async |services: Services<_>| {
-            services.discard("unable", 0, 1, "unreadable", &CommandOptions::new(Ticket([1; 16]))).await.unwrap()
+            services.discard("unable", 0, 1, "unreadable", &CommandOptions::new(CommandId([1; 16]))).await.unwrap()
         };
         let offset = cluster.on(leader, discard).await.unwrap().positions[0].offset;
 

@@ -8,7 +8,7 @@ use corduroy_log::{
 use corduroy_runtime::{
     calls::Services,
     service::{At, Decide, Head, Input, Refusal, Service, contract, protobuf},
-    testing::{Sim, SimServices},
+    testing::{ServiceSim, SimServices},
 };
 use std::{
     collections::BTreeMap,
@@ -51,7 +51,7 @@ impl Service for Notes {
 
 type Model = BTreeMap<String, String>;
 
-async fn notes(sim: &Sim) -> SimServices {
+async fn notes(sim: &ServiceSim) -> SimServices {
     let checkpoints = |config: &mut corduroy_log::Config| config.timing.checkpoint_interval = SECOND;
     sim.cluster_with(3, |node| node.service(Notes), checkpoints).await
 }
@@ -106,7 +106,7 @@ fn names(disk: &SimDisk, folder: &Path, suffix: &str) -> Vec<String> {
 
 #[test]
 fn state_tables_survive_kills_and_power_cuts() {
-    Sim::seed(3).run(async |sim| {
+    ServiceSim::seed(3).run(async |sim| {
         let notes = notes(sim).await;
         let mut model = Model::new();
         let mut tables = Vec::new();
@@ -137,7 +137,7 @@ fn state_tables_survive_kills_and_power_cuts() {
 
 #[test]
 fn corrupt_state_table_halts_node_and_is_replaced_from_log() {
-    Sim::seed(4).run(async |sim| {
+    ServiceSim::seed(4).run(async |sim| {
         let notes = notes(sim).await;
         let mut model = Model::new();
         change(&notes, &mut model, 0).await;

@@ -4,7 +4,7 @@ use corduroy_log::{Consistency, Halt, NodeId, Retention, RetentionDelay, testing
 use corduroy_runtime::{
     config::{ServiceConfig, StateLimits},
     service::{Aggregate, Contract, Decide, IndexKey, IndexQuery, Refusal},
-    testing::{Sim, SimServices, Simulation},
+    testing::{ServiceSim, SimServices, Simulation},
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -95,7 +95,7 @@ fn config() -> ServiceConfig {
     }
 }
 
-async fn start(sim: &Sim) -> SimServices {
+async fn start(sim: &ServiceSim) -> SimServices {
     let cluster = sim.cluster_with(
         3,
         |node| node.service(Sums::<1>).config(config()),
@@ -150,7 +150,7 @@ fn assert_only_halted(cluster: &SimServices, node: NodeId, text: &str) {
 
 #[test]
 fn new_state_version_is_rebuilt_and_can_be_rolled_back() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let cluster = &start(sim).await;
         for node in 1..=3 {
             add(cluster, "a", 5).await;
@@ -171,7 +171,7 @@ fn new_state_version_is_rebuilt_and_can_be_rolled_back() {
 
 #[test]
 fn new_event_format_is_used_once_every_node_supports_it() {
-    Sim::seed(2).run(async |sim| {
+    ServiceSim::seed(2).run(async |sim| {
         let cluster = &start(sim).await;
         deploy::<2>(cluster, 1).await;
         deploy::<2>(cluster, 2).await;
@@ -194,7 +194,7 @@ fn new_event_format_is_used_once_every_node_supports_it() {
 #[test]
 fn build_with_an_unraised_version_halts_as_leader_and_as_follower() {
     for leader in [1, 2] {
-        Sim::seed(3).run(async |sim| {
+        ServiceSim::seed(3).run(async |sim| {
             let cluster = &start(sim).await;
             add(cluster, "a", 1).await;
             deploy::<3>(cluster, 1).await;
@@ -215,7 +215,7 @@ fn build_with_an_unraised_version_halts_as_leader_and_as_follower() {
 #[test]
 fn new_field_without_a_new_version_halts_the_node_at_its_start() {
     for (has_checkpoint, text) in [(true, "its fields have changed"), (false, "the state hash is")] {
-        Sim::seed(4).run(async |sim| {
+        ServiceSim::seed(4).run(async |sim| {
             let cluster = &start(sim).await;
             add(cluster, "a", 1).await;
             cluster.rest().await;
@@ -233,7 +233,7 @@ fn new_field_without_a_new_version_halts_the_node_at_its_start() {
 
 #[test]
 fn replicas_that_migrate_at_different_entries_become_equal() {
-    Sim::seed(5).run(async |sim| {
+    ServiceSim::seed(5).run(async |sim| {
         let cluster = &start(sim).await;
         let short = Retention { age: Some(10 * SECOND), bytes: None };
         cluster.logs().on(1, async move |log| log.set_retention(NAME, short).await).await.unwrap().unwrap();
@@ -319,7 +319,7 @@ fn simulation_of_an_update_finds_an_event_without_its_format() {
 #[test]
 fn format_is_not_used_once_a_rolled_back_node_is_ready() {
     for seed in 1..=rounds(6, 60).into() {
-        Sim::seed(seed).run(async |sim| {
+        ServiceSim::seed(seed).run(async |sim| {
             let cluster = &start(sim).await;
             for node in 1..=3 {
                 deploy::<2>(cluster, node).await;

@@ -3,7 +3,7 @@
 use corduroy_log::Consistency;
 use corduroy_runtime::{
     service::{At, Decide, Head, Input, Refusal, Service, contract, partition_of},
-    testing::{Sim, SimServices},
+    testing::{ServiceSim, SimServices},
 };
 use corduroy_shop::{payment::rules::Payment, stock::rules::Stock};
 use corduroy_shop_proto::{
@@ -62,7 +62,7 @@ async fn events(shop: &SimServices, topic: &'static str, partition: u32, node: u
 #[test]
 fn hold_after_its_void_is_refused_and_reserves_nothing() {
     for seed in 0..6 {
-        Sim::seed(seed).run(async |sim| {
+        ServiceSim::seed(seed).run(async |sim| {
             let services = |node: corduroy_runtime::Registry<_>| {
                 node.service_with(ScriptedOrders, 1).service_with(Payment, 2).service_with(Stock, 2)
             };

@@ -11,7 +11,7 @@ use corduroy_log::{
 use corduroy_runtime::{
     Registry,
     calls::{CommandError, CommandOptions, Services},
-    service::Ticket,
+    service::CommandId,
     testing::SimServices,
 };
 use corduroy_shop::{
@@ -95,7 +95,7 @@ pub async fn create_accounts_and_items(shop: &SimServices, money: i64, pieces: i
     let seeded = shop.on(1, async move |services: Services<SimWorld>| {
         for partition in 0..2 {
             // Each partition needs its own idempotency key.
-            let of = |mut id: Ticket| {
+            let of = |mut id: CommandId| {
                 id.0[0] = partition as u8 + 1;
                 CommandOptions::new(id)
             };

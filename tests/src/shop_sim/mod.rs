@@ -11,7 +11,7 @@
 //!
 //! There are three loads. *Tills* are small services that check themselves on every replica. *Checkout* is the real
 //! checkout. *Campaigns* has the real campaigns, and webhook receivers that get their events. All of them run on
-//! `corduroy_runtime::testing::Sim`: complete nodes without ports. `docs/internals/simulation.md` explains how to run and replay.
+//! `corduroy_runtime::testing::ServiceSim`: complete nodes without ports. `docs/internals/simulation.md` explains how to run and replay.
 //!
 //! **Invariant**: a run is a function of its seed, its loads and the code.
 mod plan;
@@ -44,7 +44,7 @@ use campaigns::Campaigns;
 use checkout::Checkouts;
 use corduroy_log::{testing::SimTasks, world::panic_message};
 use corduroy_runtime::testing::{
-    Sim,
+    ServiceSim,
     faults::{FaultKind, power_off},
 };
 use openraft_rt::AsyncRuntime as _;
@@ -127,7 +127,7 @@ impl Simulator for ShopSim {
     }
 
     fn run(&self, plan: &Plan, listener: Option<Listener>) -> Outcome<Tally> {
-        let sim = Sim::seed(plan.seed);
+        let sim = ServiceSim::seed(plan.seed);
         if let Some(listener) = listener {
             sim.world().listen(listener);
         }
@@ -175,7 +175,7 @@ impl Simulator for ShopSim {
     }
 }
 
-async fn run_cluster(sim: &Sim, seed: u64, loads: &[Load], plan: &Plan) -> Result<Tally, String> {
+async fn run_cluster(sim: &ServiceSim, seed: u64, loads: &[Load], plan: &Plan) -> Result<Tally, String> {
     let [tills, checkout, campaigns] = Load::ALL.map(|load| loads.contains(&load));
     let capacity = (seed % 2 == 1).then_some(20);
     let has_retention = plan.has_retention;

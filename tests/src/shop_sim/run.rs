@@ -6,7 +6,7 @@ use corduroy_log::{
 };
 use corduroy_runtime::{
     calls::{CommandAnswer, CommandError, CommandOptions, Services},
-    service::{Service, Ticket},
+    service::{CommandId, Service},
     testing::SimServices,
 };
 use std::{
@@ -23,7 +23,7 @@ pub(super) struct Run {
 
 /// A command and its answer.
 pub(super) struct AnsweredCommand<S: Service> {
-    pub id: Ticket,
+    pub id: CommandId,
     pub key: String,
     pub command: S::Command,
     /// `Err`: the name of the refusal.
@@ -113,7 +113,7 @@ impl Run {
     pub(super) async fn send<S: Service>(
         &self,
         node: NodeId,
-        id: Ticket,
+        id: CommandId,
         key: &str,
         command: &S::Command,
     ) -> Option<Result<CommandAnswer<S::Reply>, CommandError>> {

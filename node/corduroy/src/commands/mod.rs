@@ -231,7 +231,7 @@ fn renamed(text: &str, name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_runtime::config::{NodeConfig, Sources};
+    use corduroy_runtime::config::{ConfigSources, NodeConfig};
 
     fn command() -> clap::Command {
         command_line(&App::new("corduroy")).expect("no command is there twice")
@@ -320,7 +320,7 @@ mod tests {
 
     fn is_read_by_configuration(variable: &str) -> bool {
         let environment = vec![(variable.to_owned(), char::REPLACEMENT_CHARACTER.into())];
-        let loaded = NodeConfig::load(&Sources { environment, ..Sources::default() });
+        let loaded = NodeConfig::load(&ConfigSources { environment, ..ConfigSources::default() });
         loaded.is_err_and(|error| error.to_string().contains(variable))
     }
 

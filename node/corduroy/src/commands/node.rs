@@ -5,7 +5,7 @@ use crate::exit;
 use crate::{App, cli::block_on, exit::Failure};
 use corduroy_log::{Halt, world::real::set_halt_handler};
 use corduroy_runtime::{
-    config::{Flags, LogFile, NodeEntry, Sources},
+    config::{ConfigSources, Flags, LogFile, NodeEntry},
     os, signals,
     telemetry::{LogFormat, limit_output, logs},
 };
@@ -126,13 +126,13 @@ pub(super) fn run(args: Args, app: &App) -> Result<(), Failure> {
     let Args { exit_with_parent, log_format, .. } = args;
     let log_level = args.log_level.clone();
     let file = args.config.clone();
-    let mut sources = Sources { file: file.clone(), ..Sources::default() }.with_process_environment();
+    let mut sources = ConfigSources { file: file.clone(), ..ConfigSources::default() }.with_process_environment();
     if let Some(address) = &args.listen_kafka {
         // It is no setting of every node, so it has no place among the flags.
         sources.environment.retain(|(name, _)| name != KAFKA_VARIABLE);
         sources.environment.push((KAFKA_VARIABLE.into(), address.clone()));
     }
-    let (config, node) = app.load(&Sources { flags: flags(args), ..sources })?;
+    let (config, node) = app.load(&ConfigSources { flags: flags(args), ..sources })?;
     logs::init(log_format, &log_level, config.log_file.as_ref())?;
     os::raise_file_limit().map_err(Failure::start)?;
 

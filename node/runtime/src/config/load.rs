@@ -16,16 +16,16 @@ use std::{
 
 /// The sources of a configuration. Flags override the environment, which overrides the file.
 #[derive(Clone, Debug, Default)]
-pub struct Sources {
+pub struct ConfigSources {
     /// The TOML file, if any.
     pub file: Option<PathBuf>,
-    /// Environment variables: name and value. See [`Sources::with_process_environment`].
+    /// Environment variables: name and value. See [`ConfigSources::with_process_environment`].
     pub environment: Vec<(String, String)>,
     /// Values from the command line.
     pub flags: Flags,
 }
 
-impl Sources {
+impl ConfigSources {
     /// Uses the `CORDUROY_` environment variables of this process. Other variables may have any bytes.
     pub fn with_process_environment(mut self) -> Self {
         let text = |bytes: OsString| bytes.to_string_lossy().into_owned();
@@ -40,7 +40,7 @@ impl NodeConfig {
     ///
     /// # Errors
     /// The first problem, in one sentence with the key, the value and its source.
-    pub fn load(sources: &Sources) -> Result<Self, ConfigError> {
+    pub fn load(sources: &ConfigSources) -> Result<Self, ConfigError> {
         Ok(NodeConfig::load_with(sources, |_| ())?.0)
     }
 
@@ -50,7 +50,7 @@ impl NodeConfig {
     /// # Errors
     /// As [`NodeConfig::load`].
     pub fn load_with<A>(
-        sources: &Sources,
+        sources: &ConfigSources,
         read_own: impl Fn(&mut SettingsReader) -> A,
     ) -> Result<(Self, A), ConfigError> {
         let of_node = keys(|_| ());

@@ -41,7 +41,7 @@ fn secured() -> (TempDir, Flags) {
 }
 
 fn load(flags: Flags) -> Result<NodeConfig, ConfigError> {
-    NodeConfig::load(&Sources { flags, ..Sources::default() })
+    NodeConfig::load(&ConfigSources { flags, ..ConfigSources::default() })
 }
 
 /// Loads a file with this text. The path of the file is replaced by `FILE` in the error.
@@ -50,7 +50,7 @@ fn load_file(text: &str, flags: Flags) -> Result<NodeConfig, String> {
     file.write_all(text.as_bytes()).expect("written");
     let path = file.path().to_owned();
     let refusal = |error: ConfigError| error.to_string().replace(&path.display().to_string(), "FILE");
-    NodeConfig::load(&Sources { file: Some(path.clone()), flags, ..Sources::default() }).map_err(refusal)
+    NodeConfig::load(&ConfigSources { file: Some(path.clone()), flags, ..ConfigSources::default() }).map_err(refusal)
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn every_limit_and_time_can_be_set_in_file_and_environment() {
     for key in keys(|_| ()).iter().filter(|key| key.starts_with("limits.") || key.starts_with("timing.")) {
         let variable = format!("CORDUROY_{}", key.replace('.', "_").to_uppercase());
         let environment = vec![(variable.clone(), "?".into())];
-        let refusal = NodeConfig::load(&Sources { environment, flags: flags(), ..Sources::default() });
+        let refusal = NodeConfig::load(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() });
         let refusal = refusal.expect_err("neither a number, a size nor a time").to_string();
         assert!(refusal.starts_with(&format!("{key} = \"?\" (from {variable}): ")), "{refusal}");
         tested += 1;
@@ -97,7 +97,8 @@ fn every_limit_and_time_can_be_set_in_file_and_environment() {
     assert_eq!((config.limits.hot_tail_total_bytes, config.limits.index_cache_bytes), (1 << 30, 64 << 20));
     assert_eq!((config.limits.checkpoint_bytes, config.timing.checkpoint_interval), (8 << 20, Duration::from_secs(20)));
     let environment = vec![("CORDUROY_LIMITS_CHECKPOINT".into(), "9MiB".into())];
-    let config = NodeConfig::load(&Sources { environment, flags: flags(), ..Sources::default() }).expect("valid");
+    let config =
+        NodeConfig::load(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() }).expect("valid");
     assert_eq!(config.log.limits.checkpoint_bytes, 9 << 20);
 }
 
@@ -105,7 +106,8 @@ fn every_limit_and_time_can_be_set_in_file_and_environment() {
 fn documented_defaults_of_limits_and_times_are_correct() {
     let load = |environment| {
         let (_dir, flags) = secured();
-        let config = NodeConfig::load(&Sources { environment, flags, ..Sources::default() }).expect("valid");
+        let config =
+            NodeConfig::load(&ConfigSources { environment, flags, ..ConfigSources::default() }).expect("valid");
         let node = (config.services.keep, config.shutdown_timeout, config.security.anonymous_bytes);
         format!("{:#?}", (config.log.limits, config.log.timing, node))
     };
@@ -155,13 +157,14 @@ fn operator_settings_are_read_from_file_and_environment() {
     assert_eq!((config.alert_at, config.services.backoff), (7, Duration::from_secs(2)));
     assert_eq!(config.log_file, Some(LogFile { path: "node.log".into(), size: 1 << 20 }));
     let environment = vec![("CORDUROY_LOGS_FILE".into(), "/tmp/node.log".into())];
-    let config = NodeConfig::load(&Sources { environment, flags: flags(), ..Sources::default() }).expect("valid");
+    let config =
+        NodeConfig::load(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() }).expect("valid");
     assert_eq!(config.log_file.map(|file| file.path), Some("/tmp/node.log".into()));
 }
 
 fn load_variables(variables: &[(&str, &str)], flags: Flags) -> Result<NodeConfig, String> {
     let environment = variables.iter().map(|(name, value)| (format!("CORDUROY_{name}"), value.to_string())).collect();
-    NodeConfig::load(&Sources { environment, flags, file: None }).map_err(|error| error.to_string())
+    NodeConfig::load(&ConfigSources { environment, flags, file: None }).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -202,7 +205,7 @@ fn setting_that_could_have_no_effect_is_refused() {
 fn environment_overrides_the_file() {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     file.write_all(b"[limits]\nbatch = \"2MiB\"\n").expect("written");
-    let sources = Sources {
+    let sources = ConfigSources {
         file: Some(file.path().to_owned()),
         environment: vec![("CORDUROY_LIMITS_BATCH".into(), "3MiB".into())],
         flags: flags(),
@@ -214,8 +217,8 @@ fn environment_overrides_the_file() {
 fn secrets_are_read_only_from_a_private_file() {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file, which only this user can read");
     file.write_all(b"[webhook]\nsecrets = \"a=1, b=2\"\n").expect("written");
-    let mut sources = Sources { file: Some(file.path().to_owned()), flags: flags(), ..Sources::default() };
-    let load = |sources: &Sources| {
+    let mut sources = ConfigSources { file: Some(file.path().to_owned()), flags: flags(), ..ConfigSources::default() };
+    let load = |sources: &ConfigSources| {
         NodeConfig::load_with(sources, |reader| reader.secrets("webhook.secrets")).map(|(_, secrets)| secrets)
     };
     assert_eq!(load(&sources), Ok(vec!["a=1".into(), "b=2".into()]));
@@ -232,7 +235,7 @@ fn path_may_have_any_bytes_and_other_settings_must_be_utf8() {
     let config = load(Flags { data: Some(data.clone()), ..flags() }).expect("valid");
     assert_eq!(config.log.dir, data);
     let environment = vec![("CORDUROY_LIMITS_BATCH".into(), "\u{fffd}".into())];
-    let refusal = NodeConfig::load(&Sources { environment, flags: flags(), ..Sources::default() });
+    let refusal = NodeConfig::load(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() });
     let refusal = refusal.expect_err("not UTF-8").to_string();
     assert_eq!(refusal, "limits.batch = ? (from CORDUROY_LIMITS_BATCH): is not valid UTF-8");
 }
@@ -255,8 +258,8 @@ fn value_out_of_range_names_key_value_range_and_origin() {
     let refusal = load_file("[limits]\nrecord = \"64MiB\"\n", flags()).expect_err("out of range");
     assert_eq!(refusal, "limits.record = 64.0 MiB (in FILE): must be from 1 B to 4.0 MiB");
     let environment = vec![("CORDUROY_TIMING_HEARTBEAT".into(), "1us".into())];
-    let refusal =
-        NodeConfig::load(&Sources { environment, flags: flags(), ..Sources::default() }).expect_err("out of range");
+    let refusal = NodeConfig::load(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() })
+        .expect_err("out of range");
     assert_eq!(refusal.to_string(), "timing.heartbeat = 1us (from CORDUROY_TIMING_HEARTBEAT): must be from 10ms to 5s");
 }
 
@@ -280,7 +283,11 @@ fn syntax_error_names_the_file() {
 
 #[test]
 fn missing_file_is_refused_with_its_path() {
-    let sources = Sources { file: Some(PathBuf::from("/nowhere/corduroy.toml")), flags: flags(), ..Sources::default() };
+    let sources = ConfigSources {
+        file: Some(PathBuf::from("/nowhere/corduroy.toml")),
+        flags: flags(),
+        ..ConfigSources::default()
+    };
     let refusal = NodeConfig::load(&sources).expect_err("no file").to_string();
     assert!(
         refusal.starts_with("cannot read the configuration file /nowhere/corduroy.toml: No such file"),

@@ -5,7 +5,7 @@ mod tuning;
 
 use super::*;
 use crate::{
-    config::{Sources, keys},
+    config::{ConfigSources, keys},
     engine::calls::{CommandError, CommandOptions},
     monitoring::alerts,
     service::{At, Decide, Head, Input, Refusal},
@@ -115,10 +115,10 @@ impl Settings {
         self.dir.path().join(name)
     }
 
-    fn sources(&self) -> Sources {
+    fn sources(&self) -> ConfigSources {
         let file = self.path("node.toml");
         fs::write(&file, format!("[[nodes]]\nid = 1\n{}\n", self.entry)).expect("a temporary file");
-        Sources { file: Some(file), environment: self.variables.clone(), ..Sources::default() }
+        ConfigSources { file: Some(file), environment: self.variables.clone(), ..ConfigSources::default() }
     }
 
     fn load(&self) -> NodeConfig {

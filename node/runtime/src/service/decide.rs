@@ -27,20 +27,20 @@ pub struct NewDeadLetter<'a, S: Service> {
     pub redriven: u32,
 }
 
-/// The idempotency key of a command, 16 bytes. It identifies the command also when the reply comes later: store it in
+/// The id of a command, 16 bytes that follow from its idempotency key. It also identifies the command when the reply comes later: store it in
 /// an event, and pass it to [`Decide::reply_to`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
-pub struct Ticket(pub [u8; 16]);
+pub struct CommandId(pub [u8; 16]);
 
-impl Ticket {
-    /// Encodes the ticket, to store it in an event.
+impl CommandId {
+    /// Encodes the id, to store it in an event.
     pub fn to_bytes(self) -> Bytes {
         Bytes::copy_from_slice(&self.0)
     }
 
-    /// Decodes a ticket that was stored in an event. `None`: it does not have 16 bytes.
+    /// Decodes a id that was stored in an event. `None`: it does not have 16 bytes.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Some(Ticket(bytes.try_into().ok()?))
+        Some(CommandId(bytes.try_into().ok()?))
     }
 }
 
@@ -85,7 +85,7 @@ impl Fault {
 /// What a decision has produced beside events. It has no effect until it is added to a command batch.
 #[derive(Default)]
 pub(crate) struct Outcome {
-    pub answers: Vec<(Ticket, Reply)>,
+    pub answers: Vec<(CommandId, Reply)>,
     pub positions: Vec<pb::Position>,
     pub timers: Vec<pb::Timer>,
     pub cancelled: Vec<u64>,
@@ -107,7 +107,7 @@ pub struct Decide<'a, S: Service> {
     pub(crate) place: &'a Place,
     pub(crate) now: Timestamp,
     pub(crate) random: &'a mut dyn FnMut() -> u64,
-    pub(crate) ticket: Option<Ticket>,
+    pub(crate) command_id: Option<CommandId>,
     pub(crate) state: &'a State,
     pub(crate) key: &'a str,
     pub(crate) origin: Origin<'a>,
@@ -198,29 +198,29 @@ impl<'a, S: Service> Decide<'a, S> {
 
     /// Replies to the current command, with a value that is computed from the state after the events of this decision.
     pub fn reply_with(&mut self, reply: impl FnOnce(&Head<'_, S>) -> S::Reply + Send + 'static) {
-        self.answer(self.ticket, Reply::of::<S>(reply));
+        self.answer(self.command_id, Reply::of::<S>(reply));
     }
 
-    /// Postpones the reply to the current command. Store the ticket in an event, and reply later with
+    /// Postpones the reply to the current command. Store the id in an event, and reply later with
     /// [`Decide::reply_to`]. `None`: the input is not a command of a client, so nobody waits for a reply.
-    pub fn defer(&mut self) -> Option<Ticket> {
+    pub fn defer(&mut self) -> Option<CommandId> {
         self.outcome.deferred = true;
-        self.ticket
+        self.command_id
     }
 
     /// Replies to a command that was deferred, with a value that is computed from the state after the events of this
     /// decision.
-    pub fn reply_to(&mut self, ticket: Ticket, reply: impl FnOnce(&Head<'_, S>) -> S::Reply + Send + 'static) {
-        self.answer(Some(ticket), Reply::of::<S>(reply));
+    pub fn reply_to(&mut self, command_id: CommandId, reply: impl FnOnce(&Head<'_, S>) -> S::Reply + Send + 'static) {
+        self.answer(Some(command_id), Reply::of::<S>(reply));
     }
 
     /// Refuses a command that was deferred.
-    pub fn refuse_to(&mut self, ticket: Ticket, refusal: Refusal) {
-        self.answer(Some(ticket), Reply::Refusal(refusal));
+    pub fn refuse_to(&mut self, command_id: CommandId, refusal: Refusal) {
+        self.answer(Some(command_id), Reply::Refusal(refusal));
     }
 
-    fn answer(&mut self, ticket: Option<Ticket>, reply: Reply) {
-        self.outcome.answers.extend(ticket.map(|ticket| (ticket, reply)));
+    fn answer(&mut self, command_id: Option<CommandId>, reply: Reply) {
+        self.outcome.answers.extend(command_id.map(|command_id| (command_id, reply)));
     }
 
     /// Adds a position to the session token of the replies. A read with this token sees everything below this offset,

@@ -1,5 +1,7 @@
 //! Calls [`Service::decide`], and contains its panics.
-use super::{CodecError, Decide, Fault, Head, Input, Outcome, Place, Refusal, Service, Ticket, encoded, state::State};
+use super::{
+    CodecError, CommandId, Decide, Fault, Head, Input, Outcome, Place, Refusal, Service, encoded, state::State,
+};
 use corduroy_log::{NewRecord, Timestamp, world::panic_message};
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -16,7 +18,7 @@ pub(crate) struct DecisionContext<'a> {
     pub now: Timestamp,
     pub random: &'a mut dyn FnMut() -> u64,
     /// The idempotency key of the client that waits for the answer.
-    pub ticket: Option<Ticket>,
+    pub command_id: Option<CommandId>,
 }
 
 /// What a service decided for an input.
@@ -51,12 +53,12 @@ impl<S: Service> NewEvents for Events<S> {
 
 /// Calls [`Service::decide`]. Changes no state. A panic, too many events, or a refusal that no client gets, becomes a fault.
 pub(crate) fn call_decide<S: Service>(service: &S, context: DecisionContext<'_>, input: Input<'_, S>) -> Decision {
-    let DecisionContext { state, place, now, random, ticket } = context;
+    let DecisionContext { state, place, now, random, command_id } = context;
     let mut cx = Decide {
         place,
         now,
         random,
-        ticket,
+        command_id,
         state,
         key: input.key,
         origin: input.origin,
@@ -67,7 +69,7 @@ pub(crate) fn call_decide<S: Service>(service: &S, context: DecisionContext<'_>,
     let result = catch_unwind(AssertUnwindSafe(|| service.decide(&Head::new(state, place), input, &mut cx)));
 
     let Decide { mut events, mut outcome, unstorable, .. } = cx;
-    let refusal = judge(result, &mut outcome, events.len(), ticket.is_some());
+    let refusal = judge(result, &mut outcome, events.len(), command_id.is_some());
     if refusal.is_some() || outcome.fault.is_some() || outcome.retry.is_some() || outcome.ignored {
         events.clear();
     }

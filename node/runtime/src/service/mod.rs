@@ -59,7 +59,7 @@ pub(crate) mod state;
 
 pub use self::{
     aggregate::Aggregate,
-    decide::{Decide, NewDeadLetter, Ticket, Timer},
+    decide::{CommandId, Decide, NewDeadLetter, Timer},
     effect::{Effect, EffectError, EffectResult, Job},
     index::{IndexKey, IndexQuery, IndexValue},
     json::{Content, Decoder},

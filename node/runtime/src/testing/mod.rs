@@ -1,11 +1,11 @@
-//! Tests of services: [`Rules`] without a cluster, a [`Simulation`] with faults, and [`Sim`] for faults of your choice.
+//! Tests of services: [`Rules`] without a cluster, a [`Simulation`] with faults, and [`ServiceSim`] for faults of your choice.
 //!
-//! [`Cluster`] is a cluster in the test process, with real files, sockets and syncs: for tests of clients and services.
+//! [`LocalCluster`] is a cluster in the test process, with real files, sockets and syncs: for tests of clients and services.
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! corduroy_runtime::testing::block_on(async {
-//!     let cluster = corduroy_runtime::testing::Cluster::start(3).await?;
+//!     let cluster = corduroy_runtime::testing::LocalCluster::start(3).await?;
 //!     let client = corduroy_client::Client::builder().endpoints(cluster.grpc()).connect().await?;
 //!     assert_eq!(client.topology("").await?.nodes.len(), 3);
 //!     Ok(())
@@ -15,7 +15,7 @@
 //!
 //! The nodes use loopback addresses and a temporary directory, which is deleted with the cluster. Their timeouts and
 //! files are small, so that they start and elect quickly. To test crashes and power cuts, use the simulated cluster of
-//! [`Sim`], or start processes.
+//! [`ServiceSim`], or start processes.
 #[doc(hidden)]
 pub mod driver;
 #[doc(hidden)]
@@ -27,7 +27,7 @@ mod simulation;
 
 pub use crate::engine::replica::commands::PastCommand;
 pub use rules::{Rules, Then};
-pub use sim::{Sim, SimServices};
+pub use sim::{ServiceSim, SimServices};
 pub use simulation::{End, Simulation, Workload};
 
 use crate::{
@@ -42,7 +42,7 @@ use std::{collections::BTreeMap, error::Error, fmt, io, time::Duration};
 use tempfile::TempDir;
 
 /// The commands that a partition remembers, by idempotency key.
-pub type StoredCommands = BTreeMap<crate::service::Ticket, PastCommand>;
+pub type StoredCommands = BTreeMap<crate::service::CommandId, PastCommand>;
 
 pub(crate) type SimRegistry = crate::Registry<corduroy_log::testing::SimWorld>;
 
@@ -55,32 +55,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 type AddServices = Box<dyn Fn(Builder) -> Builder + Send + Sync>;
 
 /// A cluster of the nodes 1 to n in this process. Dropping it stops the nodes and deletes their data.
-pub struct Cluster {
+pub struct LocalCluster {
     configs: BTreeMap<NodeId, NodeConfig>,
     running: BTreeMap<NodeId, Node>,
     services: AddServices,
     _dir: TempDir,
 }
 
-impl fmt::Debug for Cluster {
+impl fmt::Debug for LocalCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cluster").field("running", &self.running.keys()).finish_non_exhaustive()
+        f.debug_struct("LocalCluster").field("running", &self.running.keys()).finish_non_exhaustive()
     }
 }
 
-impl Cluster {
+impl LocalCluster {
     /// Starts a number of nodes and waits until all are ready.
     ///
     /// # Errors
     /// There is no temporary directory or no free port, or a node does not start or is not ready within a minute.
     pub async fn start(nodes: u64) -> Result<Self, Box<dyn Error>> {
-        Cluster::with(nodes, |builder| builder).await
+        LocalCluster::with(nodes, |builder| builder).await
     }
 
-    /// As [`Cluster::start`]. `services` adds services to each node.
+    /// As [`LocalCluster::start`]. `services` adds services to each node.
     ///
     /// # Errors
-    /// As [`Cluster::start`].
+    /// As [`LocalCluster::start`].
     pub async fn with(
         nodes: u64,
         services: impl Fn(Builder) -> Builder + Send + Sync + 'static,
@@ -102,7 +102,7 @@ impl Cluster {
             (id, NodeConfig::for_tests(log, listen))
         };
         let configs = listens.into_iter().map(config).collect();
-        let mut cluster = Cluster { configs, running: BTreeMap::new(), services: Box::new(services), _dir: dir };
+        let mut cluster = LocalCluster { configs, running: BTreeMap::new(), services: Box::new(services), _dir: dir };
         for id in 1..=nodes {
             cluster.start_node(id).await?;
         }

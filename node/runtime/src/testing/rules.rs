@@ -2,8 +2,8 @@
 use crate::{
     engine::leader::executor::retry_timer,
     service::{
-        Contract, Decision, DecisionContext, Effect, EventPosition, Head, Input, Origin, Place, Refusal, Reply,
-        Service, Sources, Storable, Ticket, Unreadable, call_decide, check_unchanged, checked, next_occurrence,
+        CommandId, Contract, Decision, DecisionContext, Effect, EventPosition, Head, Input, Origin, Place, Refusal,
+        Reply, Service, Sources, Storable, Unreadable, call_decide, check_unchanged, checked, next_occurrence,
         partition_of, set_schedules, state::State, text_key,
     },
 };
@@ -29,11 +29,11 @@ pub struct Rules<S: Service> {
 
 /// The result of one input.
 pub struct Then<S: Service> {
-    ticket: Ticket,
+    command_id: CommandId,
     refusal: Option<Refusal>,
     events: Vec<(String, S::Event)>,
     effects: Vec<pb::Timer>,
-    answers: Vec<(Ticket, Result<S::Reply, Refusal>)>,
+    answers: Vec<(CommandId, Result<S::Reply, Refusal>)>,
     positions: Vec<pb::Position>,
     deferred: bool,
     ignored: bool,
@@ -90,7 +90,7 @@ impl<S: Service> Rules<S> {
         self.commands += 1;
         let mut id = [0; 16];
         id[8..].copy_from_slice(&self.commands.to_be_bytes());
-        self.decide(key, command, Origin::Client { principal: "" }, 0, Some(Ticket(id)), &pb::Step::default())
+        self.decide(key, command, Origin::Client { principal: "" }, 0, Some(CommandId(id)), &pb::Step::default())
     }
 
     /// Delivers an event of the service `C`. Returns the results of the commands that its source makes from it, in order.
@@ -221,7 +221,7 @@ impl<S: Service> Rules<S> {
         command: &S::Command,
         origin: Origin<'_>,
         tries: u32,
-        ticket: Option<Ticket>,
+        command_id: Option<CommandId>,
         step: &pb::Step,
     ) -> Then<S> {
         let random = &mut self.random;
@@ -238,7 +238,8 @@ impl<S: Service> Rules<S> {
             place.partitions = S::PARTITIONS;
             place.partition = partition_of(key, S::PARTITIONS);
         }
-        let context = DecisionContext { state: &self.state, place: &place, now: self.now, random: &mut draw, ticket };
+        let context =
+            DecisionContext { state: &self.state, place: &place, now: self.now, random: &mut draw, command_id };
         let Decision { events, mut outcome, refusal, unstorable } = call_decide(&self.service, context, input);
         if let Some(why) = unstorable {
             panic!("{why}");
@@ -249,13 +250,13 @@ impl<S: Service> Rules<S> {
         if refusal.is_none() && outcome.fault.is_none() && !outcome.deferred {
             // After an explicit reply, which is found first.
             let implicit = S::implicit_reply(&Head::new(&self.state, &place), key);
-            outcome.answers.extend(ticket.zip(implicit.map(|reply| Reply::of::<S>(|_| reply))));
+            outcome.answers.extend(command_id.zip(implicit.map(|reply| Reply::of::<S>(|_| reply))));
         }
         let answer = |reply| match reply {
             Reply::Value(encode) => Ok(decoded(&encode(&self.state, &place))),
             Reply::Refusal(refusal) => Err(refusal),
         };
-        let answers = outcome.answers.into_iter().map(|(ticket, reply)| (ticket, answer(reply))).collect();
+        let answers = outcome.answers.into_iter().map(|(command_id, reply)| (command_id, answer(reply))).collect();
 
         let mut timers = outcome.timers;
         if let Some(after) = outcome.retry {
@@ -273,7 +274,7 @@ impl<S: Service> Rules<S> {
         self.state.apply_step(&step);
 
         Then {
-            ticket: ticket.unwrap_or(Ticket([0; 16])),
+            command_id: command_id.unwrap_or(CommandId([0; 16])),
             refusal,
             events: events
                 .to_records()
@@ -322,17 +323,17 @@ impl<S: Service> Then<S> {
 
     /// The reply to the command. `None`: there is none, or the command was refused.
     pub fn reply(&self) -> Option<S::Reply> {
-        self.answer_to(self.ticket)?.ok()
+        self.answer_to(self.command_id)?.ok()
     }
 
     /// The refusal of the command.
     pub fn refusal(&self) -> Option<Refusal> {
-        self.refusal.clone().or_else(|| self.answer_to(self.ticket)?.err())
+        self.refusal.clone().or_else(|| self.answer_to(self.command_id)?.err())
     }
 
     /// The answer to an earlier command that was deferred.
-    pub fn answer_to(&self, ticket: Ticket) -> Option<Result<S::Reply, Refusal>> {
-        self.answers.iter().find(|(other, _)| *other == ticket).map(|(_, answer)| answer.clone())
+    pub fn answer_to(&self, command_id: CommandId) -> Option<Result<S::Reply, Refusal>> {
+        self.answers.iter().find(|(other, _)| *other == command_id).map(|(_, answer)| answer.clone())
     }
 
     /// The positions that were added to each reply and refusal. See [`Decide::add_position`](crate::service::Decide::add_position).
@@ -340,9 +341,9 @@ impl<S: Service> Then<S> {
         &self.positions
     }
 
-    /// The ticket of the command, if its reply was deferred.
-    pub fn deferred(&self) -> Option<Ticket> {
-        self.deferred.then_some(self.ticket)
+    /// The id of the command, if its reply was deferred.
+    pub fn deferred(&self) -> Option<CommandId> {
+        self.deferred.then_some(self.command_id)
     }
 
     /// Whether the input was dropped with [`Decide::ignore`](crate::service::Decide::ignore).

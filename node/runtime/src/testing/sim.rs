@@ -8,7 +8,7 @@ use crate::{
         registry::Registry,
     },
     groups::Groups,
-    service::{Contract, Ticket},
+    service::{CommandId, Contract},
 };
 use corduroy_log::{
     Config, Consistency, Log, LogError, NodeId,
@@ -51,14 +51,14 @@ type Build = Arc<dyn Fn(Registry<SimWorld>) -> Registry<SimWorld> + Send + Sync>
 /// return the numbers of machines, as those of [`SimCluster`] do.
 ///
 /// ```
-/// # use corduroy_runtime::{service::*, testing::Sim};
+/// # use corduroy_runtime::{service::*, testing::ServiceSim};
 /// # struct Counter;
 /// # contract!(Counter { name: "counter", command: u64, event: u64, state: u64 });
 /// # impl Aggregate for Counter {
 /// #     fn decide(&self, _: &u64, amount: u64, cx: &mut Decide<Self>) -> Result<(), Refusal> { Ok(cx.emit(amount)) }
 /// #     fn evolve(sum: &mut u64, amount: &u64) { *sum += amount }
 /// # }
-/// Sim::seed(7).run(async |sim| {
+/// ServiceSim::seed(7).run(async |sim| {
 ///     let cluster = sim.cluster(3, |node| node.service(Counter)).await;
 ///     assert_eq!(cluster.command::<Counter>("a", &2).await.unwrap().value, 2);
 ///
@@ -85,16 +85,16 @@ impl fmt::Debug for SimServices {
 
 /// A simulated world: machines, disks, network and clocks. The same seed gives the same run.
 #[derive(Clone, Debug)]
-pub struct Sim(World);
+pub struct ServiceSim(World);
 
-impl Sim {
+impl ServiceSim {
     /// Creates the world of a seed.
     pub fn seed(seed: u64) -> Self {
-        Sim(World::seed(seed))
+        ServiceSim(World::seed(seed))
     }
 
     /// Runs a test in this world, in virtual time.
-    pub fn run<T>(&self, test: impl AsyncFnOnce(&Sim) -> T) -> T {
+    pub fn run<T>(&self, test: impl AsyncFnOnce(&ServiceSim) -> T) -> T {
         self.0.run(test(self))
     }
 
@@ -115,10 +115,10 @@ impl Sim {
         self.cluster_with(nodes, services, |_| {}).await
     }
 
-    /// As [`Sim::cluster`]. `adjust` changes the default configuration of each node.
+    /// As [`ServiceSim::cluster`]. `adjust` changes the default configuration of each node.
     ///
     /// # Panics
-    /// As [`Sim::cluster`].
+    /// As [`ServiceSim::cluster`].
     pub async fn cluster_with(
         &self,
         nodes: u64,
@@ -130,7 +130,7 @@ impl Sim {
         cluster
     }
 
-    /// As [`Sim::cluster`], with the data of a real backup. The clocks begin at its time, and its pending timers and effects run. All of it is in memory,
+    /// As [`ServiceSim::cluster`], with the data of a real backup. The clocks begin at its time, and its pending timers and effects run. All of it is in memory,
     /// once for each node. Returns when the partitions have their replicas.
     ///
     /// # Panics
@@ -351,10 +351,10 @@ impl SimServices {
     }
 
     /// A new command id.
-    pub fn id(&self) -> Ticket {
+    pub fn id(&self) -> CommandId {
         let mut id = [0; 16];
         id[8..].copy_from_slice(&self.ids.fetch_add(1, Ordering::Relaxed).to_be_bytes());
-        Ticket(id)
+        CommandId(id)
     }
 
     /// Sends a command to one node after another until the result is known. All attempts have the same id, so the
@@ -376,7 +376,7 @@ impl SimServices {
     /// As [`SimServices::command`].
     pub async fn command_as<S: Contract>(
         &self,
-        id: Ticket,
+        id: CommandId,
         key: &str,
         command: &S::Command,
     ) -> Result<CommandAnswer<S::Reply>, CommandError> {

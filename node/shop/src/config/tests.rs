@@ -1,6 +1,6 @@
 //! Tests of the configuration: defaults, valid values, and errors for invalid ones.
 use super::*;
-use corduroy::config::{ConfigError, Flags, NodeConfig, NodeEntry, Sources};
+use corduroy::config::{ConfigError, ConfigSources, Flags, NodeConfig, NodeEntry};
 use std::io::Write as _;
 
 const CLUSTER: &str = "01920000-0000-7000-8000-000000000001";
@@ -25,12 +25,12 @@ fn flags() -> Flags {
 }
 
 fn load(flags: Flags) -> Result<ShopConfig, ConfigError> {
-    NodeConfig::load_with(&Sources { flags, ..Sources::default() }, ShopConfig::read).map(|(_, shop)| shop)
+    NodeConfig::load_with(&ConfigSources { flags, ..ConfigSources::default() }, ShopConfig::read).map(|(_, shop)| shop)
 }
 
 fn load_environment(variables: &[(&str, &str)]) -> ShopConfig {
     let environment = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    NodeConfig::load_with(&Sources { environment, flags: flags(), ..Sources::default() }, ShopConfig::read)
+    NodeConfig::load_with(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() }, ShopConfig::read)
         .expect("valid")
         .1
 }
@@ -41,9 +41,12 @@ fn load_file(text: &str, flags: Flags) -> Result<ShopConfig, String> {
     file.write_all(text.as_bytes()).expect("written");
     let path = file.path().to_owned();
     let refusal = |error: ConfigError| error.to_string().replace(&path.display().to_string(), "FILE");
-    NodeConfig::load_with(&Sources { file: Some(path.clone()), flags, ..Sources::default() }, ShopConfig::read)
-        .map(|(_, shop)| shop)
-        .map_err(refusal)
+    NodeConfig::load_with(
+        &ConfigSources { file: Some(path.clone()), flags, ..ConfigSources::default() },
+        ShopConfig::read,
+    )
+    .map(|(_, shop)| shop)
+    .map_err(refusal)
 }
 
 #[test]

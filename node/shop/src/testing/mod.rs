@@ -6,15 +6,15 @@ pub use books::Books;
 
 use crate::{ShopConfig, webhooks, with_services};
 use corduroy::SettingsReader;
-use corduroy::testing::Cluster;
+use corduroy::testing::LocalCluster;
 use std::error::Error;
 
 /// Starts a cluster that runs the services of the shop, five of them with four partitions. Each partition has a leader
 /// when this returns.
 ///
 /// # Errors
-/// As [`Cluster::start`].
-pub async fn cluster(nodes: u64) -> Result<Cluster, Box<dyn Error>> {
+/// As [`LocalCluster::start`].
+pub async fn cluster(nodes: u64) -> Result<LocalCluster, Box<dyn Error>> {
     let config = ShopConfig {
         partitions: 4,
         payment_partitions: 4,
@@ -23,7 +23,7 @@ pub async fn cluster(nodes: u64) -> Result<Cluster, Box<dyn Error>> {
         account_partitions: 4,
         ..ShopConfig::default()
     };
-    Cluster::with(nodes, move |builder| {
+    LocalCluster::with(nodes, move |builder| {
         webhooks().add_to_node(with_services(builder, &config), &mut SettingsReader::without_security())
     })
     .await

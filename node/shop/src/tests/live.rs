@@ -15,7 +15,7 @@ use corduroy::axum::{
 use corduroy::{
     Principal,
     calls::{CommandOptions, Services},
-    testing::Cluster,
+    testing::LocalCluster,
 };
 use corduroy_webhooks::{
     proto::{self as webhook, Call, GroupReport, Report},
@@ -29,7 +29,7 @@ const READY: Duration = Duration::from_secs(60);
 
 /// A node that is a cluster of its own, and its router.
 struct LiveNode {
-    cluster: Cluster,
+    cluster: LocalCluster,
     services: Services,
     routes: Router,
 }
@@ -65,7 +65,7 @@ impl LiveNode {
 }
 
 /// The routes and the console of a running node, for requests of a principal.
-fn routes_for(cluster: &Cluster, principal: Principal) -> Router {
+fn routes_for(cluster: &LocalCluster, principal: Principal) -> Router {
     cluster.node(1).expect("it runs").http().layer(Extension(principal))
 }
 

@@ -11,7 +11,7 @@ use corduroy_log::{
 };
 use corduroy_runtime::{
     calls::CommandError,
-    testing::{Sim, SimServices},
+    testing::{ServiceSim, SimServices},
 };
 use openraft_rt::AsyncRuntime;
 use std::{
@@ -52,7 +52,7 @@ struct Receiver {
 }
 
 impl Receiver {
-    fn new(sim: &Sim, well: bool) -> Self {
+    fn new(sim: &ServiceSim, well: bool) -> Self {
         let calls = Arc::default();
         let pace = Duration::from_millis(2);
         Receiver { world: sim.world().clone(), calls, traces: Arc::default(), well: Arc::new(well.into()), pace }
@@ -80,7 +80,7 @@ impl Receiver {
 }
 
 /// Three nodes, a topic with one partition, and a subscription to it.
-async fn cluster(sim: &Sim, receiver: &Receiver, ordered: bool) -> SimServices {
+async fn cluster(sim: &ServiceSim, receiver: &Receiver, ordered: bool) -> SimServices {
     let transport = receiver.transport();
     let services =
         move |node| crate::testing::call_webhooks(node, transport.clone()).service(Webhook::new(RETRY.into()));
@@ -120,7 +120,7 @@ async fn append(cluster: &SimServices, key: &str) {
 #[test]
 fn first_call_and_its_retry_have_the_trace_of_their_event() {
     const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let receiver = Receiver::new(sim, false);
         let cluster = cluster(sim, &receiver, false).await;
         let records = [TRACE, "no\ntrace"].map(|value| NewRecord::new("1").with_header("traceparent", value));
@@ -135,7 +135,7 @@ fn first_call_and_its_retry_have_the_trace_of_their_event() {
 #[test]
 fn leader_failure_between_calls_does_not_shift_retries() {
     for seed in 0..rounds(1, 3).into() {
-        Sim::seed(seed).run(async |sim| {
+        ServiceSim::seed(seed).run(async |sim| {
             let receiver = Receiver::new(sim, false);
             let cluster = cluster(sim, &receiver, false).await;
             append(&cluster, "a").await;
@@ -175,7 +175,7 @@ fn leader_failure_between_calls_does_not_shift_retries() {
 #[test]
 fn leader_failures_lose_no_event_and_keep_order() {
     for seed in 0..4 {
-        Sim::seed(seed).run(async |sim| {
+        ServiceSim::seed(seed).run(async |sim| {
             let ordered = seed % 2 == 0;
             let receiver = Receiver::new(sim, true);
             let cluster = cluster(sim, &receiver, ordered).await;
@@ -214,7 +214,7 @@ fn leader_failures_lose_no_event_and_keep_order() {
 
 #[test]
 fn pause_stops_calls_in_the_middle_of_a_group() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let receiver = Receiver { pace: SECOND, ..Receiver::new(sim, true) };
         let cluster = cluster(sim, &receiver, true).await;
         set(&cluster, ID, Status::Paused).await;
@@ -235,7 +235,7 @@ fn pause_stops_calls_in_the_middle_of_a_group() {
 
 #[test]
 fn panic_in_one_sender_is_reported_and_delays_no_other() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let receiver = Receiver::new(sim, true);
         let cluster = cluster(sim, &receiver, false).await;
         let broken = pb::Subscription { url: BROKEN.into(), ..wanted(&[TOPIC]) };
@@ -263,7 +263,7 @@ fn panic_in_one_sender_is_reported_and_delays_no_other() {
 fn clock_jump_does_not_expire_events() {
     const MONTH: i64 = 30 * 24 * 3600 * 1_000_000;
     for seed in 0..3 {
-        Sim::seed(seed).run(async |sim| {
+        ServiceSim::seed(seed).run(async |sim| {
             let receiver = Receiver::new(sim, true);
             let cluster = cluster(sim, &receiver, false).await;
             let aging = pb::Subscription { max_age: 3_600_000_000, ..wanted(&[TOPIC]) };
@@ -281,7 +281,7 @@ fn clock_jump_does_not_expire_events() {
 
 #[test]
 fn deleted_topic_does_not_delay_other_topics() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let receiver = Receiver::new(sim, true);
         let cluster = cluster(sim, &receiver, false).await;
         cluster.logs().create_topic(NewTopic::new("gone", 1)).await.expect("a new topic");
@@ -302,7 +302,7 @@ fn deleted_topic_does_not_delay_other_topics() {
 /// The new topic has the same offsets, and one more partition. A call of the old topic is pending.
 #[test]
 fn recreated_topic_is_delivered_from_its_beginning() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let receiver = Receiver::new(sim, true);
         let cluster = cluster(sim, &receiver, false).await;
         let create = async |partitions: u32| {
@@ -345,7 +345,7 @@ fn recreated_topic_is_delivered_from_its_beginning() {
 /// F46. The restored subscription is ahead of its topic, as if the old cluster had sent events that the backup lacks.
 #[test]
 fn webhook_goes_back_to_the_end_of_a_restored_topic() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let receiver = Receiver::new(sim, true);
         let old = cluster(sim, &receiver, false).await;
         command(&old, Command::Delete(pb::Delete {})).await.expect("it exists");

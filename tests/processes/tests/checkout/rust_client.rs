@@ -4,7 +4,7 @@
 mod example;
 
 use crate::harness::{Cluster, HttpClient};
-use corduroy_client::{Error, Services};
+use corduroy_client::{Error, ServiceClient};
 use corduroy_shop_proto::order::{self, Checkout, HoldAnswer, Line, OrderContract, Place, Reply, command::Command};
 use futures::{StreamExt as _, stream};
 use std::time::Duration;
@@ -12,12 +12,12 @@ use std::time::Duration;
 /// Time limit for one call. Longer than an election, and than a checkout whose leader was killed.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(40);
 
-async fn send(shop: &Services, order: &str, command: Command) -> Result<Reply, Error> {
+async fn send(shop: &ServiceClient, order: &str, command: Command) -> Result<Reply, Error> {
     shop.send::<OrderContract>(order, &order::Command { command: Some(command) }).await
 }
 
 /// The name of the problem with which a command is refused.
-async fn refusal(shop: &Services, order: &str, command: Command) -> String {
+async fn refusal(shop: &ServiceClient, order: &str, command: Command) -> String {
     match send(shop, order, command).await {
         Err(Error::Refused { name, .. }) => name,
         Err(Error::NotAllowed(_)) => "not-allowed".into(),
@@ -26,7 +26,7 @@ async fn refusal(shop: &Services, order: &str, command: Command) -> String {
 }
 
 /// Both protocols refuse a checkout for the same reason, and share idempotency keys.
-pub async fn refusals_equal_those_of_http(shop: &Services, callers: &HttpClient) {
+pub async fn refusals_equal_those_of_http(shop: &ServiceClient, callers: &HttpClient) {
     let user = callers.user(0).await;
     let item = callers.item(30, 5).await;
     let refused = example::buy(shop, "poor", &user, &item).await;
@@ -48,7 +48,7 @@ pub async fn refusals_equal_those_of_http(shop: &Services, callers: &HttpClient)
 }
 
 /// Commands over gRPC pass no route, so the service itself refuses what routes would never send.
-pub async fn client_cannot_choose_a_price_or_a_foreign_key(shop: &Services, callers: &HttpClient) {
+pub async fn client_cannot_choose_a_price_or_a_foreign_key(shop: &ServiceClient, callers: &HttpClient) {
     let user = callers.user(100).await;
     let item = callers.item(30, 5).await;
     let cheap = Line { item, quantity: 1, price: Some(1), quoted: true };
@@ -76,7 +76,7 @@ pub async fn client_cannot_choose_a_price_or_a_foreign_key(shop: &Services, call
 }
 
 /// Every checkout that is running when a leader is killed succeeds once.
-pub async fn checkouts_survive_a_killed_leader(cluster: &mut Cluster, shop: &Services, callers: &HttpClient) {
+pub async fn checkouts_survive_a_killed_leader(cluster: &mut Cluster, shop: &ServiceClient, callers: &HttpClient) {
     let item = callers.item(2, 100).await;
     let users = super::all(8, (0..24).map(|_| callers.user(5))).await;
     let leader = cluster.leaders_of("order").await.into_iter().flatten().next().expect("a partition has a leader");

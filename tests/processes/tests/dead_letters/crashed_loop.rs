@@ -2,7 +2,7 @@
 use crate::harness::{Ports, TEST_TIMEOUT, http_get, wait_until};
 use corduroy_runtime::{
     calls::{CommandError, CommandOptions},
-    config::{Flags, NodeEntry, Sources},
+    config::{ConfigSources, Flags, NodeEntry},
     service::{At, Decide, Head, Input, Refusal, Service, contract},
 };
 use prost::{
@@ -74,7 +74,7 @@ impl Service for Counter {
     }
 }
 
-fn settings(dir: &std::path::Path, ports: &Ports) -> Sources {
+fn settings(dir: &std::path::Path, ports: &Ports) -> ConfigSources {
     let at = |port| format!("127.0.0.1:{port}");
     let own = NodeEntry {
         id: 1,
@@ -95,7 +95,7 @@ fn settings(dir: &std::path::Path, ports: &Ports) -> Sources {
     };
     let environment = [("CORDUROY_DEAD_LETTERS_ALERT_AT", "2"), ("CORDUROY_GATEWAY_TIMEOUT", "2s")];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    Sources { environment, flags, ..Sources::default() }
+    ConfigSources { environment, flags, ..ConfigSources::default() }
 }
 
 fn json_at(port: u16, path: &str) -> Result<(u16, Value), String> {

@@ -17,7 +17,7 @@ use corduroy_log::{
 use corduroy_proto::v1::{self, log_client::LogClient};
 use corduroy_runtime::{
     Node,
-    config::{NodeConfig, Sources},
+    config::{ConfigSources, NodeConfig},
 };
 use corduroy_tls::{Addresses, ClientTls, ClusterKey, Connector, Credentials, Protocol, save_secret};
 use serde_json::{Value, json};
@@ -65,7 +65,7 @@ impl TestNode {
         let ports = Ports::free();
         let key = ClusterKey::generate([7; 16]);
         key.create(&dir.path().join("cluster.key")).unwrap();
-        let sources = Sources { file: Some(dir.path().join("node.toml")), ..Sources::default() };
+        let sources = ConfigSources { file: Some(dir.path().join("node.toml")), ..ConfigSources::default() };
         fs::write(dir.path().join("node.toml"), configuration(dir.path(), ports)).unwrap();
 
         let kafka = KafkaConfig { listen: free_port().unwrap(), advertise: None, auto_create_partitions: 0 };

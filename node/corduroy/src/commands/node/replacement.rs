@@ -77,7 +77,7 @@ fn is_default(listening: SocketAddr, address: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_runtime::config::{Flags, NodeEntry, Sources};
+    use corduroy_runtime::config::{ConfigSources, Flags, NodeEntry};
 
     const CLUSTER: &str = "01920000-0000-7000-8000-000000000001";
 
@@ -86,7 +86,7 @@ mod tests {
         let cluster_id = Some(CLUSTER.into());
         let data = Some("node-3".into());
         let flags = Flags { cluster_id, data, insecure_dev: Some(true), ..flags };
-        let config = NodeConfig::load(&Sources { flags, ..Sources::default() }).expect("valid");
+        let config = NodeConfig::load(&ConfigSources { flags, ..ConfigSources::default() }).expect("valid");
         let advice = advice(None, &config);
         let (lines, flags) = advice.split_once(" node --").expect("a command");
         assert!(lines.starts_with(&format!("{KEEP}\n    mv node-3 node-3.damaged && ")), "{lines}");

@@ -4,7 +4,7 @@ use corduroy_log::{
     ClusterId, Env,
     wal::{Identity, lock_offline},
 };
-use corduroy_runtime::config::{Flags, NodeConfig, Sources};
+use corduroy_runtime::config::{ConfigSources, Flags, NodeConfig};
 use std::{
     ffi::OsStr,
     fs,
@@ -98,7 +98,8 @@ fn more_nodes_join_the_cluster_and_fewer_are_refused() {
     assert_eq!((layout.id_of(old), layout.id_of(new)), (Some(3), None), "the cluster gives it an id");
     assert!(layout.arguments(old).contains(&"--id".into()) && !layout.arguments(new).contains(&"--id".into()));
     let flags = Flags { data: Some("d".into()), insecure_dev: Some(true), ..Flags::default() };
-    let config = NodeConfig::load(&Sources { file: Some(layout.file_of(new)), flags, ..Sources::default() });
+    let config =
+        NodeConfig::load(&ConfigSources { file: Some(layout.file_of(new)), flags, ..ConfigSources::default() });
     let config = config.expect("valid");
     let contacts = [1, 2, 3].map(|id| layout.member(id).peer());
     assert_eq!(config.join.expect("it joins").contacts, contacts);
@@ -157,7 +158,7 @@ fn layout_assigns_services_to_nodes_and_is_kept() {
     let layout = Layout::prepare(&with_layout("seats=1,2,3;billing=3,5; mail = 1")).expect("a new directory");
     let services_of = |layout: &Layout, id: u64| {
         let flags = Flags { node_id: Some(id), data: Some("d".into()), insecure_dev: Some(true), ..Flags::default() };
-        let sources = Sources { file: Some(layout.file()), flags, ..Sources::default() };
+        let sources = ConfigSources { file: Some(layout.file()), flags, ..ConfigSources::default() };
         NodeConfig::load(&sources).expect("valid").log.services
     };
     let expected: [&[&str]; 5] = [&["mail", "seats"], &["seats"], &["billing", "seats"], &["none"], &["billing"]];
@@ -341,7 +342,8 @@ fn cluster_toml_is_a_valid_node_configuration() {
     let args = args(&dir.path().join("data"), 3);
     let layout = Layout::prepare(&args).expect("a new directory");
     let flags = Flags { node_id: Some(2), data: Some("d".into()), insecure_dev: Some(true), ..Flags::default() };
-    let config = NodeConfig::load(&Sources { file: Some(layout.file()), flags, ..Sources::default() }).expect("valid");
+    let config = NodeConfig::load(&ConfigSources { file: Some(layout.file()), flags, ..ConfigSources::default() })
+        .expect("valid");
     assert_eq!(config.log.nodes.len(), 3);
     assert_eq!(config.listen.http.port(), args.http_port.expect("set") + 2);
     assert_eq!(config.listen.admin.port(), args.admin_port.expect("set") + 2);
@@ -388,7 +390,8 @@ fn node_config_changes_other_ports_but_not_listening_ports() {
         let file = arguments.nth(1).map(PathBuf::from);
         let data = Some("data".into());
         let flags = Flags { node_id: Some(id), data, insecure_dev: Some(true), ..Flags::default() };
-        NodeConfig::load(&Sources { file, flags, ..Sources::default() }).expect("a configuration that nodes take")
+        NodeConfig::load(&ConfigSources { file, flags, ..ConfigSources::default() })
+            .expect("a configuration that nodes take")
     };
     let (custom, other) = (config(3), config(2));
     assert_eq!((&*custom.log.nodes[0].peer, &*custom.log.nodes[1].grpc), ("127.0.0.1:1001", "127.0.0.1:1002"));

@@ -23,7 +23,7 @@ use crate::{
         audit::Outcome,
         authentication::RequestAudit,
     },
-    service::{Page, Ticket, partition_of},
+    service::{CommandId, Page, partition_of},
 };
 use axum::{
     extract::FromRequestParts,
@@ -151,7 +151,7 @@ pub(super) enum Sequence {
 /// One command of a request.
 pub(crate) struct Command<'a> {
     /// Each command of a request has its own id, and a repeated request must use the same one.
-    pub(crate) id: Ticket,
+    pub(crate) id: CommandId,
     pub(crate) at: ServicePartition<'a>,
     /// The key of the aggregate.
     pub(crate) key: &'a str,
@@ -323,7 +323,7 @@ impl Call {
     }
 
     /// The id of the first command that this request sends to a service. Those of the others are derived from it.
-    pub(crate) fn command_id(&self, service: &str) -> Ticket {
+    pub(crate) fn command_id(&self, service: &str) -> CommandId {
         self.key().id(self.principal().name(), service)
     }
 

@@ -9,7 +9,7 @@ use crate::{
     engine::calls::{Selection, Services, derived_id},
     security::access::{Principal, Right},
     service::{
-        At, Contract, IndexKey, IndexQuery, Page, Received, Refusal, Service, Storable as _, Ticket, decode_answer,
+        At, CommandId, Contract, IndexKey, IndexQuery, Page, Received, Refusal, Service, Storable as _, decode_answer,
         decode_error, partition_of,
     },
 };
@@ -370,13 +370,13 @@ impl<S> Caller<S> {
 
 impl Scope {
     /// The id from which those of commands and new aggregates are derived.
-    fn first_id(&self, call: &Call, service: &str) -> Ticket {
+    fn first_id(&self, call: &Call, service: &str) -> CommandId {
         let id = call.command_id(service);
         self.user.as_ref().map_or(id, |user| derived_id(id, &format!("user {user}")))
     }
 
     /// The id of the next command.
-    fn command_id(&self, call: &Call, service: &'static str) -> Ticket {
+    fn command_id(&self, call: &Call, service: &'static str) -> CommandId {
         let first = self.first_id(call, service);
         match &self.step {
             Some(step) => derived_id(first, &format!("step {step}")),

@@ -6,7 +6,7 @@
 use super::problem::Problem;
 use crate::{
     engine::calls::{derived_id, id_of_key},
-    service::Ticket,
+    service::CommandId,
 };
 use axum::http::{HeaderMap, HeaderName};
 use uuid::Uuid;
@@ -47,7 +47,7 @@ impl IdempotencyKey {
     }
 
     /// The key of a request without one, from a generated id.
-    pub(crate) fn generated(id: Ticket) -> Self {
+    pub(crate) fn generated(id: CommandId) -> Self {
         IdempotencyKey { text: text_of(id), is_from_client: false }
     }
 
@@ -62,18 +62,18 @@ impl IdempotencyKey {
     }
 
     /// The id of the command that a request of this principal sends to a service.
-    pub(crate) fn id(&self, principal: &str, service: &str) -> Ticket {
+    pub(crate) fn id(&self, principal: &str, service: &str) -> CommandId {
         id_of_key(principal, service, &self.text)
     }
 }
 
 /// An id as a UUID text.
-pub(crate) fn text_of(id: Ticket) -> String {
+pub(crate) fn text_of(id: CommandId) -> String {
     Uuid::from_bytes(id.0).to_string()
 }
 
 /// The key of a new aggregate. `first`: the id of the request's first command. `number` counts the keys of the request.
-pub(crate) fn new_key(first: Ticket, number: u32) -> String {
+pub(crate) fn new_key(first: CommandId, number: u32) -> String {
     // In a UUIDv7 these bytes are the time. Keys in the order of time keep lists sorted, and new states close together.
     let mut key = derived_id(first, &format!("key {number}"));
     key.0[..6].copy_from_slice(&first.0[..6]);
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn generated_key_can_be_sent_again() {
-        let id = Ticket(Uuid::now_v7().into_bytes());
+        let id = CommandId(Uuid::now_v7().into_bytes());
         let made = IdempotencyKey::generated(id);
         assert_eq!(made.id("", "order"), id);
         assert!(!made.is_from_client());
@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn new_keys_are_different_and_in_the_order_of_time() {
-        let id = |millis| Ticket(uuid::Builder::from_unix_timestamp_millis(millis, &[0; 10]).into_uuid().into_bytes());
+        let id =
+            |millis| CommandId(uuid::Builder::from_unix_timestamp_millis(millis, &[0; 10]).into_uuid().into_bytes());
         assert_ne!(new_key(id(1), 0), new_key(id(1), 1));
         assert_ne!(new_key(id(1), 0), text_of(id(1)), "a client could choose the aggregate");
         assert!((1..100).map(|millis| new_key(id(millis), 0)).is_sorted());

@@ -5,7 +5,7 @@ use crate::{
     api::http::{Call, Json, Path, Problem, ProblemKind, Query, Routes, ServicePartition, get, idempotency, time},
     engine::calls::{AggregateHistory, HistoryEvent, ReplayEnd},
     security::access::Right,
-    service::{Decoder, Ticket, partition_of},
+    service::{CommandId, Decoder, partition_of},
 };
 use axum::http::StatusCode;
 use corduroy_log::Timestamp;
@@ -85,7 +85,7 @@ impl Event {
 pub(crate) fn cause_text(at: &ServicePartition<'_>, cause: &Cause) -> String {
     match cause {
         Cause::Command(command) => {
-            let id = Ticket::from_bytes(&command.id).map(idempotency::text_of).unwrap_or_default();
+            let id = CommandId::from_bytes(&command.id).map(idempotency::text_of).unwrap_or_default();
             let by = if command.principal.is_empty() { "" } else { " of " };
             format!("command {id}{by}{}", command.principal)
         }

@@ -12,7 +12,7 @@ use crate::{
         keys::tests::config,
     },
     service::{At, Decide, Head, Input, Refusal, Service, contract},
-    testing::Cluster,
+    testing::LocalCluster,
 };
 use axum::{
     Router,
@@ -377,7 +377,7 @@ async fn caller_handles_keys_sessions_rights_and_problems_on_any_listener() {
     let program = move |node: Builder| {
         node.service(Sums).http(sums()).problems(&[TOO_MANY]).pages([ConsolePage::new("sums", get(page))])
     };
-    let cluster = Cluster::with(1, program).await.expect("it starts");
+    let cluster = LocalCluster::with(1, program).await.expect("it starts");
     let node = cluster.node(1).expect("it runs");
     let own_listener = node.handle().router(sums()).expect("valid");
     for (router, name) in [(node.http(), "a"), (own_listener, "b")] {
@@ -447,7 +447,7 @@ async fn repeated_request_never_gets_the_reply_to_another_command() {
     let routes =
         Routes::new().route("/user", post(of_user)).route("/first", post(first_free)).route("/two", post(create_two));
     let program = move |node: Builder| node.service(Sums).share(5u64).http(routes.clone());
-    let cluster = Cluster::with(1, program).await.expect("it starts");
+    let cluster = LocalCluster::with(1, program).await.expect("it starts");
     let node = cluster.node(1).expect("it runs").http();
     assert_eq!(ask(&node, "POST /first", &[("idempotency-key", "1")]).await.text, "5");
     assert_eq!(ask(&node, "POST /first", &[("idempotency-key", "1")]).await.status, 422, "another aggregate");
@@ -481,7 +481,7 @@ async fn named_steps_take_effect_once_in_any_order() {
         Ok(Json(page.rows.iter().map(|row| row.state).sum()))
     }
     let program = |node: Builder| node.service(Sums).http(Routes::new().route("/", post(add)));
-    let cluster = Cluster::with(1, program).await.expect("it starts");
+    let cluster = LocalCluster::with(1, program).await.expect("it starts");
     let node = cluster.node(1).expect("it runs").http();
 
     for order in ["a,b", "b,a"] {

@@ -2,7 +2,7 @@
 use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
 use crate::{
     config::ServiceConfig,
-    service::{Contract, Refusal, Storable as _, Ticket, partition_of},
+    service::{CommandId, Contract, Refusal, Storable as _, partition_of},
     telemetry::{
         catalog::{COMMAND_SECONDS, COMMANDS},
         trace::TraceContext,
@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 #[derive(Clone, Debug)]
 pub struct CommandOptions {
     /// Idempotency key. A command that is sent again with the same key takes effect once.
-    pub id: Ticket,
+    pub id: CommandId,
     /// The client supplied the idempotency key, so it is kept for longer (24 h instead of 10 min by default).
     pub is_client_key: bool,
     /// [`hash_of_key`](super::hash_of_key) of the request that sends the command, so that `why` finds it by that key. 0: none.
@@ -37,7 +37,7 @@ pub struct CommandOptions {
 
 impl CommandOptions {
     /// Creates the options for a command of this node. `id` is the idempotency key, and the timeout is 30 s.
-    pub fn new(id: Ticket) -> Self {
+    pub fn new(id: CommandId) -> Self {
         CommandOptions {
             id,
             is_client_key: false,

@@ -1,6 +1,6 @@
 //! Creates idempotency keys for commands.
 use super::Services;
-use crate::service::{Ticket, hash_parts};
+use crate::service::{CommandId, hash_parts};
 use corduroy_log::world::{Clock, Rng, World};
 use uuid::Uuid;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -8,11 +8,13 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 impl<W: World> Services<W> {
     /// Creates a unique idempotency key, for a command whose caller supplied none. It is a UUIDv7, so ids that are
     /// derived from it are ordered by time.
-    pub fn new_id(&self) -> Ticket {
-        let Ok(log) = self.registry.log() else { return Ticket(Uuid::now_v7().into_bytes()) };
+    pub fn new_id(&self) -> CommandId {
+        let Ok(log) = self.registry.log() else { return CommandId(Uuid::now_v7().into_bytes()) };
         let env = log.env();
         let millis = env.clock.now().0 / 1000;
-        Ticket(uuid::Builder::from_unix_timestamp_millis(millis, &first_10(env.rng.next_id())).into_uuid().into_bytes())
+        CommandId(
+            uuid::Builder::from_unix_timestamp_millis(millis, &first_10(env.rng.next_id())).into_uuid().into_bytes(),
+        )
     }
 }
 
@@ -31,17 +33,17 @@ fn first_10(random: [u8; 16]) -> [u8; 10] {
 /// An empty `principal` means that nobody signs in, so there is only one caller. Then a UUID is used as it is, and
 /// other keys are hashed together with the service. This must not change: the ids are stored in logs, and a request
 /// that is sent again must find its earlier attempt.
-pub fn id_of_key(principal: &str, service: &str, key: &str) -> Ticket {
+pub fn id_of_key(principal: &str, service: &str, key: &str) -> CommandId {
     let uuid = Uuid::try_parse(key).ok();
     if principal.is_empty() {
         let hashed = || Uuid::new_v8(xxh3_128(format!("\0{service}\0{key}").as_bytes()).to_be_bytes());
-        return Ticket(uuid.unwrap_or_else(hashed).into_bytes());
+        return CommandId(uuid.unwrap_or_else(hashed).into_bytes());
     }
     let mut id = hash_parts(&[principal, service, key]);
     if let Some(uuid) = uuid.filter(|uuid| uuid.get_version_num() == 7) {
         id[..6].copy_from_slice(&uuid.as_bytes()[..6]);
     }
-    Ticket(Uuid::new_v8(id).into_bytes())
+    CommandId(Uuid::new_v8(id).into_bytes())
 }
 
 /// The hash of an idempotency key, which all commands of its request share. Never 0.
@@ -50,9 +52,9 @@ pub fn hash_of_key(key: &str) -> u64 {
 }
 
 /// Derives the id for one of several commands of a request. `part` tells them apart.
-pub fn derived_id(id: Ticket, part: &str) -> Ticket {
+pub fn derived_id(id: CommandId, part: &str) -> CommandId {
     let content = [&id.0, part.as_bytes()].concat();
-    Ticket(Uuid::new_v8(xxh3_128(&content).to_be_bytes()).into_bytes())
+    CommandId(Uuid::new_v8(xxh3_128(&content).to_be_bytes()).into_bytes())
 }
 
 #[cfg(test)]

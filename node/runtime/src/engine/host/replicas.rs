@@ -262,7 +262,7 @@ impl<W: World> ServiceHost<W> {
     #[cfg(feature = "testing")]
     pub(crate) fn stored_commands(
         &self,
-    ) -> Vec<(u32, BTreeMap<crate::service::Ticket, crate::engine::replica::commands::PastCommand>)> {
+    ) -> Vec<(u32, BTreeMap<crate::service::CommandId, crate::engine::replica::commands::PastCommand>)> {
         let replicas = self.local_replicas();
         replicas.iter().map(|replica| (replica.partition, replica.with_commands(|commands| commands.all()))).collect()
     }

@@ -7,8 +7,8 @@
 use crate::{
     engine::replica::{builds::Builds, commands::Share},
     service::{
-        AnyService, AttemptResult, Decision, DecisionContext, EncodedInput, EventPosition, Fault, Origin, Place,
-        Refusal, Ticket, Unreadable, next_occurrence, state::State,
+        AnyService, AttemptResult, CommandId, Decision, DecisionContext, EncodedInput, EventPosition, Fault, Origin,
+        Place, Refusal, Unreadable, next_occurrence, state::State,
     },
     telemetry::trace::{self, TraceContext, Traced},
 };
@@ -57,7 +57,7 @@ pub(crate) struct Executor {
     state: State,
     draft: Draft,
     /// Commands executed here that may not be applied yet.
-    in_flight: HashMap<Ticket, InFlightCommand>,
+    in_flight: HashMap<CommandId, InFlightCommand>,
     random: Box<dyn FnMut() -> u64 + Send>,
     /// Inputs that failed after they had changed the leader state, with the error. They stay when the state is
     /// replaced: a draft may be lost before the dead letter in it is sealed.
@@ -93,7 +93,7 @@ struct Draft {
     /// The id of its first new dead letter.
     next_letter: u64,
     /// Idempotency keys of the commands in it.
-    commands: Vec<Ticket>,
+    commands: Vec<CommandId>,
 }
 
 /// An input on its way through the rules.
@@ -101,7 +101,7 @@ struct Execution<'a> {
     cause: Cause,
     input: &'a pb::Input,
     /// The idempotency key of the command or of the redrive.
-    ticket: Option<Ticket>,
+    command_id: Option<CommandId>,
     /// The dead letter that is redriven.
     letter: Option<&'a pb::DeadLetter>,
     trace: Option<TraceContext>,
@@ -109,8 +109,8 @@ struct Execution<'a> {
 
 impl Execution<'_> {
     /// The client that waits for the reply of the service. A redrive is answered with its own result, not with that reply.
-    fn client(&self) -> Option<Ticket> {
-        self.ticket.filter(|_| matches!(self.cause, Cause::Command(_)))
+    fn client(&self) -> Option<CommandId> {
+        self.command_id.filter(|_| matches!(self.cause, Cause::Command(_)))
     }
 }
 
@@ -177,12 +177,12 @@ impl Executor {
     }
 
     /// The fingerprint of a command that may not be applied yet.
-    pub(crate) fn fingerprint(&self, id: &Ticket) -> Option<u64> {
+    pub(crate) fn fingerprint(&self, id: &CommandId) -> Option<u64> {
         self.in_flight.get(id).map(|command| command.fingerprint)
     }
 
     /// The commands in the next batch.
-    pub(crate) fn draft_commands(&self) -> &[Ticket] {
+    pub(crate) fn draft_commands(&self) -> &[CommandId] {
         &self.draft.commands
     }
 
@@ -192,7 +192,7 @@ impl Executor {
     }
 
     /// The commands of a share that may not be applied yet.
-    pub(crate) fn commands_of(&self, share: Share) -> impl Iterator<Item = &Ticket> {
+    pub(crate) fn commands_of(&self, share: Share) -> impl Iterator<Item = &CommandId> {
         self.in_flight.iter().filter(move |(_, command)| command.share == Some(share)).map(|(id, _)| id)
     }
 
@@ -212,7 +212,7 @@ impl Executor {
     }
 
     /// Returns the batch and the keys of its commands. The writer adds its term and number.
-    pub(crate) fn seal(&mut self, sources: BTreeMap<PartitionId, Range<u64>>) -> (CommandBatch, Vec<Ticket>) {
+    pub(crate) fn seal(&mut self, sources: BTreeMap<PartitionId, Range<u64>>) -> (CommandBatch, Vec<CommandId>) {
         if self.draft.steps.is_empty() {
             self.start_batch();
         }
@@ -246,18 +246,18 @@ impl Executor {
     }
 
     /// Forgets commands that are applied. From then on the replica knows them.
-    pub(crate) fn remove_applied(&mut self, commands: &[Ticket]) {
+    pub(crate) fn remove_applied(&mut self, commands: &[CommandId]) {
         for command in commands {
             self.in_flight.remove(command);
         }
     }
 
-    fn add_command(&mut self, cause: &pb::CommandCause) -> Option<Ticket> {
-        let ticket = Ticket::from_bytes(&cause.id)?;
-        self.in_flight.insert(ticket, InFlightCommand { fingerprint: cause.fingerprint, share: Share::of(cause) });
+    fn add_command(&mut self, cause: &pb::CommandCause) -> Option<CommandId> {
+        let command_id = CommandId::from_bytes(&cause.id)?;
+        self.in_flight.insert(command_id, InFlightCommand { fingerprint: cause.fingerprint, share: Share::of(cause) });
         self.start_batch();
-        self.draft.commands.push(ticket);
-        Some(ticket)
+        self.draft.commands.push(command_id);
+        Some(command_id)
     }
 
     /// Prepares the state for the first step of a batch, so that all steps see its log time.
@@ -271,14 +271,14 @@ impl Executor {
 
     /// Executes a command of a client.
     pub(crate) fn execute_command(&mut self, cause: pb::CommandCause, command: &Bytes) -> StepResult {
-        let ticket = self.add_command(&cause);
+        let command_id = self.add_command(&cause);
         let input = pb::Input {
             key: cause.key.clone(),
             command: command.clone(),
             trace: cause.trace.clone(),
             ..pb::Input::default()
         };
-        self.execute(Cause::Command(cause), &input, ticket, None)
+        self.execute(Cause::Command(cause), &input, command_id, None)
     }
 
     /// Executes the commands that an event of a source is routed to.
@@ -376,8 +376,8 @@ impl Executor {
         StepResult::Added
     }
 
-    fn answer_only(&mut self, cause: Cause, ticket: Option<Ticket>, outcome: Result<(), Refusal>) -> StepResult {
-        self.add(pb::Step { cause: Some(cause), answers: plain_answer(ticket, outcome), ..pb::Step::default() });
+    fn answer_only(&mut self, cause: Cause, command_id: Option<CommandId>, outcome: Result<(), Refusal>) -> StepResult {
+        self.add(pb::Step { cause: Some(cause), answers: plain_answer(command_id, outcome), ..pb::Step::default() });
         StepResult::Added
     }
 
@@ -386,10 +386,10 @@ impl Executor {
         &mut self,
         cause: Cause,
         input: &pb::Input,
-        ticket: Option<Ticket>,
+        command_id: Option<CommandId>,
         letter: Option<&pb::DeadLetter>,
     ) -> StepResult {
-        let execution = Execution { cause, input, ticket, letter, trace: None };
+        let execution = Execution { cause, input, command_id, letter, trace: None };
         let service = self.service.info().name;
         let Some(traced) = Traced::input(format_args!("{service} decide"), "consumer", &input.trace) else {
             return self.decide(execution);
@@ -428,7 +428,7 @@ impl Executor {
             Ok(decision) => decision,
             // The sender has another build. A dead letter would block the key.
             Err(Unreadable(why)) if matches!(cause, Cause::Command(_)) => {
-                return self.answer_only(execution.cause, execution.ticket, Err(Refusal::malformed(why)));
+                return self.answer_only(execution.cause, execution.command_id, Err(Refusal::malformed(why)));
             }
             Err(Unreadable(why)) => return self.give_up(execution, "invalid", why),
         };
@@ -457,7 +457,7 @@ impl Executor {
             place: &self.place,
             now: self.draft.time,
             random: &mut *self.random,
-            ticket: execution.client(),
+            command_id: execution.client(),
         };
         self.service.decide(context, EncodedInput { key, command, origin, tries: *tries })
     }
@@ -564,12 +564,12 @@ fn size_of_event(record: &NewRecord) -> u64 {
 }
 
 /// An answer without a reply of the service, if a caller waits for one.
-fn plain_answer(ticket: Option<Ticket>, outcome: Result<(), Refusal>) -> Vec<pb::Answer> {
+fn plain_answer(command_id: Option<CommandId>, outcome: Result<(), Refusal>) -> Vec<pb::Answer> {
     let outcome = match outcome {
         Ok(()) => answer::Outcome::Reply(Bytes::new()),
         Err(refusal) => answer::Outcome::Refusal(refusal.0),
     };
-    Vec::from_iter(ticket.map(|id| pb::Answer { id: id.to_bytes(), outcome: Some(outcome), positions: Vec::new() }))
+    Vec::from_iter(command_id.map(|id| pb::Answer { id: id.to_bytes(), outcome: Some(outcome), positions: Vec::new() }))
 }
 
 /// Bytes of the largest input that can be parked or become a dead letter. `quarter`: of a log entry.

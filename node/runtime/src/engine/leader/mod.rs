@@ -28,7 +28,7 @@ use self::{
 use crate::{
     config::{ServiceConfig, StateLimits},
     engine::replica::{CommandStatus, Replica, Waiter, builds::Builds, commands::Share, stored_answer},
-    service::{EffectFunctions, Place, Ticket, state::State},
+    service::{CommandId, EffectFunctions, Place, state::State},
 };
 use corduroy_log::{
     CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, Topic, WriteOutcome,
@@ -225,7 +225,7 @@ async fn lead_term<W: World>(
 }
 
 /// A written batch: its first offset according to the leader state, its commands, and its outcome.
-type BatchResult = (u64, Vec<Ticket>, Result<WriteOutcome, LogError>);
+type BatchResult = (u64, Vec<CommandId>, Result<WriteOutcome, LogError>);
 
 /// Written batches without an outcome, the oldest first. `FuturesOrdered` would wake its task again after each poll, and
 /// with it another thread.
@@ -591,7 +591,7 @@ impl<W: World> Leader<'_, W> {
     ) -> StepResult {
         let mut cause = call.cause.unwrap_or_default();
         let what = call.what;
-        let Some(id) = Ticket::from_bytes(&cause.id) else {
+        let Some(id) = CommandId::from_bytes(&cause.id) else {
             refuse(waiter, Outcome::Unavailable("the command has no idempotency key".into()));
             return StepResult::Added;
         };
@@ -639,7 +639,7 @@ impl<W: World> Leader<'_, W> {
 
     /// If the caller's quota of idempotency keys is used up: the microseconds until some of them expire. No key is dropped early to make
     /// room, because its command could then take effect twice.
-    fn over_quota(&self, executor: &Executor, id: &Ticket, cause: &pb::CommandCause, now: Timestamp) -> Option<u64> {
+    fn over_quota(&self, executor: &Executor, id: &CommandId, cause: &pb::CommandCause, now: Timestamp) -> Option<u64> {
         let quota = self.keep.quota;
         let share = Share::of(cause).filter(|_| quota > 0 && executor.fingerprint(id).is_none())?;
         self.replica.with_commands(|commands| {

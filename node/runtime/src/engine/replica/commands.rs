@@ -21,7 +21,7 @@ mod tests;
 use self::{counts::KeyCounts, queue::Queue, rows::KeyRows};
 use crate::{
     config::StateLimits,
-    service::{Ticket, state::aggregates::OtherRows},
+    service::{CommandId, state::aggregates::OtherRows},
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
 use corduroy_log::{Table, Term, Timestamp};
@@ -60,8 +60,8 @@ pub(crate) struct CommandHistory {
     /// Commands with keys that a node has generated. They are kept for minutes.
     generated: Queue,
     /// Commands with keys of clients, until they are answered.
-    unanswered: OrdMap<Ticket, PastCommand>,
-    unanswered_by_expiry: OrdSet<(u64, Ticket)>,
+    unanswered: OrdMap<CommandId, PastCommand>,
+    unanswered_by_expiry: OrdSet<(u64, CommandId)>,
     /// Commands with keys of clients, once they are answered.
     rows: KeyRows,
     /// Of all keys of clients.
@@ -75,11 +75,11 @@ pub(crate) struct CommandHistory {
 
 impl CommandHistory {
     /// Finds a command that is not forgotten. May read a block of the table.
-    pub(crate) fn get(&self, id: &Ticket) -> Option<PastCommand> {
+    pub(crate) fn get(&self, id: &CommandId) -> Option<PastCommand> {
         self.generated.get(id).or_else(|| self.unanswered.get(id).copied()).or_else(|| self.row(id))
     }
 
-    fn row(&self, id: &Ticket) -> Option<PastCommand> {
+    fn row(&self, id: &CommandId) -> Option<PastCommand> {
         self.rows.get(id).filter(|past| past.expires > self.last_age())
     }
 
@@ -129,7 +129,7 @@ impl CommandHistory {
 
     /// Adds a command that the leader has executed as a new one. It hides any earlier one with its key.
     pub(crate) fn add(&mut self, cause: &pb::CommandCause) {
-        let Some(id) = Ticket::from_bytes(&cause.id) else { return };
+        let Some(id) = CommandId::from_bytes(&cause.id) else { return };
         let expires = cause.expires.saturating_sub(self.skipped);
         let past = PastCommand { fingerprint: cause.fingerprint, expires, answered: 0 };
 
@@ -145,7 +145,7 @@ impl CommandHistory {
     }
 
     /// Sets the index of the entry with a command's answer.
-    pub(crate) fn answer(&mut self, id: &Ticket, index: u64) {
+    pub(crate) fn answer(&mut self, id: &CommandId, index: u64) {
         if let Some(past) = self.generated.get_mut(id) {
             past.answered = index;
         } else if let Some(past) = self.take_unanswered(id).or_else(|| self.row(id)) {
@@ -154,14 +154,14 @@ impl CommandHistory {
         }
     }
 
-    fn put_unanswered(&mut self, id: Ticket, past: PastCommand) {
+    fn put_unanswered(&mut self, id: CommandId, past: PastCommand) {
         if let Some(earlier) = self.unanswered.insert(id, past) {
             self.unanswered_by_expiry.remove(&(earlier.expires, id));
         }
         self.unanswered_by_expiry.insert((past.expires, id));
     }
 
-    fn take_unanswered(&mut self, id: &Ticket) -> Option<PastCommand> {
+    fn take_unanswered(&mut self, id: &CommandId) -> Option<PastCommand> {
         let past = self.unanswered.remove(id)?;
         self.unanswered_by_expiry.remove(&(past.expires, *id));
         Some(past)
@@ -192,7 +192,7 @@ impl CommandHistory {
 
     /// All commands that are not forgotten, by key.
     #[cfg(feature = "testing")]
-    pub(crate) fn all(&self) -> std::collections::BTreeMap<Ticket, PastCommand> {
+    pub(crate) fn all(&self) -> std::collections::BTreeMap<CommandId, PastCommand> {
         let unanswered = self.unanswered.iter().map(|(id, past)| (*id, *past));
         self.rows.walk(self.last_age()).chain(unanswered).chain(self.generated.iter().copied()).collect()
     }
@@ -257,7 +257,7 @@ impl CommandHistory {
     }
 }
 
-fn encode(commands: &mut dyn Iterator<Item = (Ticket, PastCommand)>) -> Bytes {
+fn encode(commands: &mut dyn Iterator<Item = (CommandId, PastCommand)>) -> Bytes {
     let mut bytes = Vec::new();
     for (id, PastCommand { fingerprint, expires, answered }) in commands {
         bytes.put_slice(&id.0);
@@ -266,13 +266,13 @@ fn encode(commands: &mut dyn Iterator<Item = (Ticket, PastCommand)>) -> Bytes {
     bytes.into()
 }
 
-fn decode(bytes: &[u8]) -> Result<impl Iterator<Item = (Ticket, PastCommand)>, String> {
+fn decode(bytes: &[u8]) -> Result<impl Iterator<Item = (CommandId, PastCommand)>, String> {
     let (commands, []) = bytes.as_chunks::<COMMAND_BYTES>() else {
         return Err(format!("a list of commands has {} bytes, which is no multiple of {COMMAND_BYTES}", bytes.len()));
     };
     Ok(commands.iter().map(|command| {
         let mut rest = &command[..];
-        let id = Ticket(rest.get_u128().to_be_bytes());
+        let id = CommandId(rest.get_u128().to_be_bytes());
         (id, PastCommand { fingerprint: rest.get_u64_le(), expires: rest.get_u64_le(), answered: rest.get_u64_le() })
     }))
 }

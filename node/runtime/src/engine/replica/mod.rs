@@ -8,7 +8,7 @@ use self::{
     builds::{Builds, Conflict},
     commands::CommandHistory,
 };
-use crate::service::{AnyService, Ticket, state::State};
+use crate::service::{AnyService, CommandId, state::State};
 use bytes::Bytes;
 use corduroy_log::{
     CommittedEntry, ContentError, Deployment, Halt, LogError, Machine, MachineImage, Table, TableImage, decode_exact,
@@ -48,7 +48,7 @@ struct Inner<M> {
     builds: Builds,
     /// Callers whose commands have no answer yet. Sorted, because dropping them wakes them, and simulated runs need the
     /// same order every time.
-    waiting: BTreeMap<Ticket, Vec<Waiter>>,
+    waiting: BTreeMap<CommandId, Vec<Waiter>>,
     /// Mailbox of the leader, while this node leads.
     mailbox: Option<mpsc::UnboundedSender<M>>,
 }
@@ -116,7 +116,7 @@ impl<M> Replica<M> {
     }
 
     /// As [`Replica::close_mailbox`], but the callers of some commands continue to wait.
-    pub(crate) fn close_mailbox_except(&self, is_kept: impl Fn(&Ticket) -> bool) {
+    pub(crate) fn close_mailbox_except(&self, is_kept: impl Fn(&CommandId) -> bool) {
         let mut inner = self.lock();
         inner.mailbox = None;
         let waiting = std::mem::take(&mut inner.waiting).into_iter();
@@ -127,7 +127,7 @@ impl<M> Replica<M> {
     }
 
     /// Answers the callers of these commands, whose batch was not accepted, with the reason.
-    pub(crate) fn refuse(&self, commands: &[Ticket], why: &service_answer::Outcome) {
+    pub(crate) fn refuse(&self, commands: &[CommandId], why: &service_answer::Outcome) {
         let refused: Vec<_> = {
             let mut inner = self.lock();
             commands.iter().filter_map(|id| inner.waiting.remove(id)).flatten().collect()
@@ -159,7 +159,7 @@ impl<M> Replica<M> {
     /// there. If it is new or running, its caller joins those that wait.
     pub(crate) fn check_command(
         &self,
-        id: Ticket,
+        id: CommandId,
         fingerprint: u64,
         in_flight: Option<u64>,
         waiter: Waiter,
@@ -254,7 +254,7 @@ impl<M> Inner<M> {
             if let Some(command) = command_of(step) {
                 self.commands.add(command);
             }
-            for id in step.answers.iter().filter_map(|answer| Ticket::from_bytes(&answer.id)) {
+            for id in step.answers.iter().filter_map(|answer| CommandId::from_bytes(&answer.id)) {
                 self.commands.answer(&id, entry.id.index);
             }
         }
@@ -283,7 +283,7 @@ impl<M> Inner<M> {
     fn release(&mut self, effects: pb::Effects) -> Vec<(Waiter, pb::ServiceAnswer)> {
         let mut released = Vec::new();
         for answer in effects.steps.into_iter().flat_map(|step| step.answers) {
-            let waiters = Ticket::from_bytes(&answer.id).and_then(|id| self.waiting.remove(&id)).unwrap_or_default();
+            let waiters = CommandId::from_bytes(&answer.id).and_then(|id| self.waiting.remove(&id)).unwrap_or_default();
             released.extend(
                 waiters.into_iter().map(|waiter| (waiter, with_position(answer.clone(), false, self.state.end()))),
             );
@@ -304,7 +304,7 @@ pub(crate) fn command_of(step: &pb::Step) -> Option<&pb::CommandCause> {
 
 /// The answer to a command that was executed earlier, from the effects of its batch. If it cannot be read, the caller
 /// gets an unknown outcome, because the command has taken effect.
-pub(crate) fn stored_answer(effects: Result<Bytes, LogError>, id: &Ticket, end: u64) -> pb::ServiceAnswer {
+pub(crate) fn stored_answer(effects: Result<Bytes, LogError>, id: &CommandId, end: u64) -> pb::ServiceAnswer {
     let found = effects.map_err(|error| error.to_string()).and_then(|effects| {
         let effects = pb::Effects::decode(effects).map_err(|error| error.to_string())?;
         let mut answers = effects.steps.into_iter().flat_map(|step| step.answers);
@@ -459,14 +459,14 @@ pub(crate) mod tests {
         let replica = Replica::<()>::new(erase(Arc::new(Idle)), 0, 0);
         let mut answers = [1, 2].map(|id| {
             let (waiter, answer) = oneshot::channel();
-            assert!(matches!(replica.check_command(Ticket([id; 16]), 0, None, waiter), CommandStatus::New));
+            assert!(matches!(replica.check_command(CommandId([id; 16]), 0, None, waiter), CommandStatus::New));
             answer
         });
-        replica.close_mailbox_except(|command| *command == Ticket([1; 16]));
+        replica.close_mailbox_except(|command| *command == CommandId([1; 16]));
         let errors = answers.each_mut().map(|answer| answer.try_recv().err());
         assert_eq!(errors, [Some(TryRecvError::Empty), Some(TryRecvError::Closed)]);
         let why = service_answer::Outcome::Unavailable("the batch was rejected".into());
-        replica.refuse(&[Ticket([1; 16])], &why);
+        replica.refuse(&[CommandId([1; 16])], &why);
         assert_eq!(answers[0].try_recv().ok().and_then(|answer| answer.outcome), Some(why));
     }
 
@@ -483,7 +483,7 @@ pub(crate) mod tests {
     #[test]
     fn unreadable_stored_answer_is_an_unknown_outcome() {
         for effects in [Err(LogError::Unavailable("the entry is damaged".into())), Ok(Bytes::new())] {
-            let answer = stored_answer(effects, &Ticket([1; 16]), 7);
+            let answer = stored_answer(effects, &CommandId([1; 16]), 7);
             assert!(matches!(answer.outcome, Some(service_answer::Outcome::Unknown(_))), "{answer:?}");
         }
     }

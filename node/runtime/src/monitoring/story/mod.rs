@@ -16,7 +16,7 @@ pub(crate) use self::steps::Step;
 use self::steps::Steps;
 use crate::{
     engine::calls::{Services, hash_of_key, id_of_key},
-    service::Ticket,
+    service::CommandId,
     telemetry::trace::TraceContext,
 };
 use corduroy_log::{Consistency, LogError, world::World};
@@ -255,7 +255,7 @@ struct Matcher<'a> {
     /// Its hash as the idempotency key of a request.
     request: u64,
     /// The id of a command with this idempotency key that was sent without a request, by its principal.
-    commands: HashMap<String, Ticket>,
+    commands: HashMap<String, CommandId>,
 }
 
 impl<'a> Matcher<'a> {

@@ -3,7 +3,7 @@ use super::{Question, Step, find};
 use crate::{
     engine::calls::{CommandOptions, id_of_key},
     service::{Aggregate, Consistency, Decide, Effect, Job, Refusal, Sources, contract, partition_of},
-    testing::{Sim, SimServices},
+    testing::{ServiceSim, SimServices},
 };
 use corduroy_proto::runtime::step::Cause;
 use futures::future::join_all;
@@ -83,7 +83,7 @@ impl Aggregate for Archive {
     }
 }
 
-async fn start(sim: &Sim) -> SimServices {
+async fn start(sim: &ServiceSim) -> SimServices {
     sim.cluster(3, |node| node.service(Desk).service(Archive).effect(async |_: Job<LookUp>| Ok(Command::Found))).await
 }
 
@@ -124,7 +124,7 @@ fn request(key: &str) -> Vec<String> {
 
 #[test]
 fn each_key_of_a_request_finds_all_of_its_steps_and_no_others() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let cluster = start(sim).await;
         let keys: Vec<String> = (0..24).map(|number| format!("q{number}")).collect();
         // Requests share batches, and their later steps have other leaders.
@@ -153,7 +153,7 @@ fn each_key_of_a_request_finds_all_of_its_steps_and_no_others() {
 
 #[test]
 fn story_goes_on_after_a_dead_letter_and_after_waiting_behind_one() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let cluster = start(sim).await;
         for request in ["first", "second"] {
             cluster

@@ -3,7 +3,7 @@
 use super::{Notes, Reader, Settings};
 use crate::{
     config::NodeConfig,
-    testing::{Sim, SimServices},
+    testing::{ServiceSim, SimServices},
 };
 use corduroy_log::{
     Config, Consistency, Log, NewRecord, NewTopic,
@@ -15,7 +15,7 @@ use std::{fmt::Debug, time::Duration};
 const SECOND: Duration = Duration::from_secs(1);
 const TOPIC: &str = "clicks";
 
-type Scenario = for<'a> fn(&'a Sim, &'a SimServices) -> LocalBoxFuture<'a, ()>;
+type Scenario = for<'a> fn(&'a ServiceSim, &'a SimServices) -> LocalBoxFuture<'a, ()>;
 /// Keys with values.
 type Values = &'static [(&'static str, &'static str)];
 
@@ -91,7 +91,7 @@ fn every_limit_and_time_changes_a_simulated_run() {
 
 /// The hash of all events of a run. Node 3 runs the reader, and the others its source.
 fn trace(scenario: Scenario, config: NodeConfig) -> u64 {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let NodeConfig { mut services, log, .. } = config;
         services.listed_nodes = [("notes".into(), 2), ("reader".into(), 1)].into();
         let adjust = move |config: &mut Config| {
@@ -108,12 +108,12 @@ fn trace(scenario: Scenario, config: NodeConfig) -> u64 {
 }
 
 /// Adds a result to the events of the run. The settings may make any call fail.
-fn record(sim: &Sim, result: impl Debug) {
+fn record(sim: &ServiceSim, result: impl Debug) {
     sim.world().trace(format_args!("{result:?}"));
 }
 
 /// Appends batches of 200 kB to the partitions of a new topic, all at once.
-async fn fill(sim: &Sim, cluster: &SimServices, partitions: u32, batches: u32) {
+async fn fill(sim: &ServiceSim, cluster: &SimServices, partitions: u32, batches: u32) {
     let logs = cluster.logs();
     record(sim, logs.create_topic(NewTopic { key_index: true, ..NewTopic::new(TOPIC, partitions) }).await);
     sim.sleep(SECOND).await;
@@ -125,12 +125,12 @@ async fn fill(sim: &Sim, cluster: &SimServices, partitions: u32, batches: u32) {
 }
 
 /// Reads one record at a node.
-async fn read(sim: &Sim, cluster: &SimServices, node: u64, offset: u64, consistency: Consistency) {
+async fn read(sim: &ServiceSim, cluster: &SimServices, node: u64, offset: u64, consistency: Consistency) {
     let read = async move |log: Log<SimWorld>| log.partition(TOPIC, 0)?.read(offset, 1, 1, consistency).await.map(drop);
     record(sim, cluster.logs().on(node, read).await);
 }
 
-async fn load(sim: &Sim, cluster: &SimServices) {
+async fn load(sim: &ServiceSim, cluster: &SimServices) {
     (1..=3).for_each(|node| sim.world().set_disk_capacity(node, Some(8 << 20)));
     fill(sim, cluster, 4, 12).await;
     sim.sleep(SECOND).await;
@@ -138,7 +138,7 @@ async fn load(sim: &Sim, cluster: &SimServices) {
 
 /// Reads records of two segments in turns. Reads of a disk are no events of a run, so they are counted by making
 /// one of them fail.
-async fn reads(sim: &Sim, cluster: &SimServices) {
+async fn reads(sim: &ServiceSim, cluster: &SimServices) {
     fill(sim, cluster, 1, 12).await;
     sim.sleep(SECOND).await;
     for failing in 1..=8 {
@@ -151,7 +151,7 @@ async fn reads(sim: &Sim, cluster: &SimServices) {
 }
 
 /// The disk of the leader is slow, and then two nodes die.
-async fn faults(sim: &Sim, cluster: &SimServices) {
+async fn faults(sim: &ServiceSim, cluster: &SimServices) {
     fill(sim, cluster, 1, 1).await;
     let logs = cluster.logs();
     let leader = logs.await_leader(TOPIC, 0).await;
@@ -166,12 +166,12 @@ async fn faults(sim: &Sim, cluster: &SimServices) {
     sim.sleep(SECOND).await;
 }
 
-async fn idle(sim: &Sim, cluster: &SimServices) {
+async fn idle(sim: &ServiceSim, cluster: &SimServices) {
     fill(sim, cluster, 1, 12).await;
     sim.sleep(11 * SECOND).await;
 }
 
-async fn growth(sim: &Sim, cluster: &SimServices) {
+async fn growth(sim: &ServiceSim, cluster: &SimServices) {
     fill(sim, cluster, 1, 12).await;
     cluster.join(4).await.expect("it joins");
     sim.sleep(SECOND).await;

@@ -26,7 +26,8 @@ pub(crate) use lease::AccessLease;
 pub(crate) use principal::check_new_name;
 pub use principal::{AccessDenied, Principal};
 pub(crate) use quota::{Quota, QuotaPermit};
-pub use rules::{Right, Rules, consumer_of};
+pub(crate) use rules::Rules;
+pub use rules::{Right, consumer_of};
 
 use crate::program;
 use std::time::Duration;

@@ -99,7 +99,7 @@ impl fmt::Display for Right<'_> {
 /// The rules of a principal: `read:NAME` and `write:NAME` (a topic or a service; `*` at the end stands for any text),
 /// `cursor:NAME`, `metrics`, `operate` and `admin`. Everything else is denied.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Rules(BTreeSet<String>);
+pub(crate) struct Rules(BTreeSet<String>);
 
 impl Rules {
     /// Rules that allow everything.
@@ -111,7 +111,7 @@ impl Rules {
     ///
     /// # Errors
     /// A text for people that names the invalid rule and the valid ones, or asks for a rule if there is none.
-    pub fn parse(texts: &[String]) -> Result<Self, String> {
+    pub(crate) fn parse(texts: &[String]) -> Result<Self, String> {
         const VALID: &str = "read:NAME or write:NAME (a topic or a service, such as orders, order* or *), \
                              cursor:NAME, metrics, operate, admin, or a role (admin, operator, writer, reader, metrics)";
         if texts.is_empty() {
@@ -137,7 +137,7 @@ impl Rules {
     }
 
     /// Whether the rules allow a request that needs this right.
-    pub fn allow(&self, right: Right<'_>) -> bool {
+    pub(crate) fn allow(&self, right: Right<'_>) -> bool {
         let needed = right.rule();
         let matches = |rule: &String| match rule.strip_suffix('*') {
             Some(beginning) => needed.starts_with(beginning),
@@ -147,7 +147,7 @@ impl Rules {
     }
 
     /// The rules as [`Rules::parse`] accepts them, without roles, in alphabetical order.
-    pub fn texts(&self) -> Vec<String> {
+    pub(crate) fn texts(&self) -> Vec<String> {
         self.0.iter().cloned().collect()
     }
 }

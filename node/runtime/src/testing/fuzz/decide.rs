@@ -5,7 +5,7 @@ use crate::{
         leader::executor::{Executor, StepResult},
         replica::{Replica, ReplicaMachine},
     },
-    service::{At, Decide, Head, Input, Place, Refusal, Service, Sources, Ticket, contract, erase, protobuf},
+    service::{At, CommandId, Decide, Head, Input, Place, Refusal, Service, Sources, contract, erase, protobuf},
 };
 use arbitrary::Unstructured;
 use corduroy_log::{
@@ -73,16 +73,16 @@ impl Service for FuzzService {
                 .timer_for(other_key, (amount % 8).to_string())
                 .after(Duration::from_secs(*amount % 4), FuzzCommand { action: 7, ..input.command.clone() }),
             8 => {
-                if let Some(ticket) = cx.defer() {
-                    cx.emit(Addition { amount: 0, deferred: ticket.0.to_vec() });
+                if let Some(command_id) = cx.defer() {
+                    cx.emit(Addition { amount: 0, deferred: command_id.0.to_vec() });
                 }
             }
             9 => {
                 let deferred = head.get(input.key).unwrap_or_default().deferred;
-                if let Some(ticket) = Ticket::from_bytes(&deferred) {
+                if let Some(command_id) = CommandId::from_bytes(&deferred) {
                     cx.emit(add(*amount % 100));
                     let key = input.key.to_owned();
-                    cx.reply_to(ticket, move |head| head.get(&key).unwrap_or_default());
+                    cx.reply_to(command_id, move |head| head.get(&key).unwrap_or_default());
                 }
             }
             10 => cx.reply_with(|_| panic!("the reply fails")),
@@ -220,7 +220,7 @@ impl Harness<'_, '_> {
         id[..8].copy_from_slice(&self.commands.to_le_bytes());
         let key = self.key().into();
         let expires = self.now + 60_000_000;
-        pb::CommandCause { id: Ticket(id).to_bytes(), fingerprint: 1, expires, key, ..pb::CommandCause::default() }
+        pb::CommandCause { id: CommandId(id).to_bytes(), fingerprint: 1, expires, key, ..pb::CommandCause::default() }
     }
 
     /// Decides one input of any kind.

@@ -3,7 +3,7 @@
 mod binaries;
 mod restores;
 
-use super::{Sim, SimServices};
+use super::{ServiceSim, SimServices};
 use crate::{
     engine::calls::{CommandError, Services},
     service::{At, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract, protobuf},
@@ -52,7 +52,7 @@ async fn read(cluster: &SimServices, number: u64) -> Option<u64> {
 }
 
 /// Waits until a condition holds, for a virtual minute at most.
-async fn wait_until(sim: &Sim, condition: &str, mut holds: impl AsyncFnMut() -> bool) {
+async fn wait_until(sim: &ServiceSim, condition: &str, mut holds: impl AsyncFnMut() -> bool) {
     let deadline = sim.world().elapsed() + 60 * SECOND;
     while !holds().await {
         assert!(sim.world().elapsed() < deadline, "a minute has passed, but not yet: {condition}");
@@ -64,7 +64,7 @@ async fn wait_until(sim: &Sim, condition: &str, mut holds: impl AsyncFnMut() -> 
 #[test]
 fn commands_take_effect_once_while_their_leader_moves_to_new_node() {
     for seed in 0..u64::from(rounds(1, 10)) {
-        Sim::seed(seed).run(async |sim| {
+        ServiceSim::seed(seed).run(async |sim| {
             let cluster = sim.cluster(3, |node| node.service(Counter)).await;
             let old = cluster.leader::<Counter>("a").await;
             let new = cluster.join(4).await.expect("the others run");
@@ -115,7 +115,7 @@ fn hosts(cluster: &SimServices) -> Vec<NodeId> {
 
 #[test]
 fn replica_is_freed_when_it_moves_away_and_complete_when_it_returns() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let cluster = sim.cluster(3, |node| node.service(Counter)).await;
         assert_eq!(count(&cluster).await, 1);
         for (replicas, counted) in [(1, 2), (3, 3)] {
@@ -135,7 +135,7 @@ fn replica_is_freed_when_it_moves_away_and_complete_when_it_returns() {
 /// The log calls the services, and the services use the log. That must not keep both alive.
 #[test]
 fn services_are_freed_when_their_node_ends() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let cluster = sim.cluster(1, |node| node.service(Counter)).await;
         count(&cluster).await;
         let service = {
@@ -211,7 +211,7 @@ fn effects_too_large_for_one_entry_do_not_stop_a_service() {
         ("many commands of one event", vec![work(40, 5_000, "")], 40, 0),
         ("commands above the limit", vec![Work { padding: vec![0; 5_000], ..work(40, 1, "") }], 0, 1),
     ];
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let small = |config: &mut corduroy_log::Config| {
             config.limits.batch_bytes = 64 << 10;
             config.limits.record_bytes = 16 << 10;

@@ -2,7 +2,7 @@
 use super::plan::{EffectFault, SentCommand};
 use crate::{
     Registry,
-    service::{Content, Contract, Refusal, Service, Storable, Ticket, state::State},
+    service::{CommandId, Content, Contract, Refusal, Service, Storable, state::State},
 };
 use corduroy_log::{CommittedEntry, Record, Timestamp, testing::Sim as World, world::Clock as _};
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
@@ -16,7 +16,7 @@ pub(super) struct History {
     /// How far the clocks have jumped.
     pub skipped: Duration,
     pub timeline: Vec<String>,
-    pub commands: BTreeMap<Ticket, SentCommand>,
+    pub commands: BTreeMap<CommandId, SentCommand>,
     pub effect_faults: Vec<EffectFault>,
     /// The first of each.
     pub dead_letter: Option<String>,
@@ -140,7 +140,7 @@ impl History {
             (_, Some(pb::Timer { key, effect: Some(effect), .. })) => (Some(key), format!("result of {}", effect.name)),
             (_, Some(timer)) => (Some(timer.key), format!("timer: {}", command(&timer.command))),
             (Cause::Command(cause), _) => {
-                (Some(cause.key.clone()), command(&self.commands.get(&Ticket::from_bytes(&cause.id)?)?.command))
+                (Some(cause.key.clone()), command(&self.commands.get(&CommandId::from_bytes(&cause.id)?)?.command))
             }
             (Cause::Source(pb::SourceCause { topic, partition, offset, .. }), _) => {
                 let own =
@@ -180,9 +180,9 @@ impl History {
                 Some(answer::Outcome::Refusal(refusal)) => {
                     results.push(format!("refused: {}", Refusal(refusal.clone())))
                 }
-                _ => {
-                    self.accepted.extend(Ticket::from_bytes(&answer.id).and_then(|id| self.commands.get(&id)).cloned())
-                }
+                _ => self
+                    .accepted
+                    .extend(CommandId::from_bytes(&answer.id).and_then(|id| self.commands.get(&id)).cloned()),
             }
         }
         for letter in step.dead_letter.as_deref().into_iter().chain(&step.dead_letters) {

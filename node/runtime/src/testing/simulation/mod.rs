@@ -16,7 +16,7 @@ pub use history::End;
 pub use plan::Workload;
 
 use super::{
-    Sim, SimRegistry,
+    ServiceSim, SimRegistry,
     driver::{Failure, Listener, Outcome, Shrinker, Simulator, report, shrink},
     sim::lock,
 };
@@ -211,7 +211,7 @@ impl<O: Clone + Send + Sync + 'static> Simulator for Driven<O> {
 
     fn run(&self, plan: &Plan, listener: Option<Listener>) -> Outcome<usize> {
         let Simulation { program, previous, outside, fakes, invariants, allows_dead_letters, .. } = &self.0;
-        let sim = Sim::seed(plan.seed);
+        let sim = ServiceSim::seed(plan.seed);
         let history = Arc::new(Mutex::new(History::new(sim.world(), program)));
         let outside = Arc::new(Mutex::new(outside.clone()));
         let add_fakes = {
@@ -222,7 +222,7 @@ impl<O: Clone + Send + Sync + 'static> Simulator for Driven<O> {
         let ended = quietly(|| run::run(&sim, plan, &history, previous.clone(), add_fakes, *allows_dead_letters));
         let halt = plan::NODES.into_iter().find_map(|node| Some(format!("node {node}: {}", sim.world().halted(node)?)));
         // Their tasks refer to the simulation, which would never be freed.
-        let stop = async |sim: &Sim| {
+        let stop = async |sim: &ServiceSim| {
             plan::NODES.into_iter().filter(|node| sim.world().is_alive(*node)).for_each(|node| sim.world().kill(node));
             sim.sleep(std::time::Duration::from_secs(1)).await;
         };

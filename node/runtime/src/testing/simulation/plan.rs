@@ -3,7 +3,7 @@ use super::Script;
 use crate::{
     Registry,
     engine::calls::CommandError,
-    service::{Service, Storable, Ticket, checked},
+    service::{CommandId, Service, Storable, checked},
     testing::{
         SimServices,
         driver::SeededRng,
@@ -34,7 +34,7 @@ pub(super) enum Action {
     Skip(Duration),
 }
 
-type SendCommand = dyn Fn(SimServices, Ticket) -> LocalBoxFuture<'static, Result<(), CommandError>>;
+type SendCommand = dyn Fn(SimServices, CommandId) -> LocalBoxFuture<'static, Result<(), CommandError>>;
 
 #[derive(Clone)]
 pub(super) struct SentCommand {

@@ -8,7 +8,7 @@ use crate::{
     engine::calls::CommandError,
     service::{Content, EffectError, EffectFunction},
     testing::{
-        Sim, SimRegistry, SimServices,
+        ServiceSim, SimRegistry, SimServices,
         faults::{Fault, FaultKind, FaultTarget},
         sim::lock,
     },
@@ -38,7 +38,7 @@ type AddServices = Arc<dyn Fn(SimRegistry) -> SimRegistry + Send + Sync>;
 
 /// Returns the number of events after the setup. Panics if the run cannot go on.
 pub(super) fn run(
-    sim: &Sim,
+    sim: &ServiceSim,
     plan: &Plan,
     history: &Arc<Mutex<History>>,
     previous: Option<Registry>,
@@ -141,7 +141,7 @@ fn add_faults(
 }
 
 struct Run<'a> {
-    sim: &'a Sim,
+    sim: &'a ServiceSim,
     cluster: SimServices,
     history: &'a Mutex<History>,
     /// The program, and the nodes that still have an earlier build.

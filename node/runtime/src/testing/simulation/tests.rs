@@ -8,7 +8,7 @@ use crate::{
         Aggregate, Consistency, Decide, Effect, EffectError, EffectResult, IndexKey, IndexQuery, Job, Refusal, Sources,
         contract,
     },
-    testing::{Rules, Sim, SimServices, driver::Simulator as _, sim::lock},
+    testing::{Rules, ServiceSim, SimServices, driver::Simulator as _, sim::lock},
 };
 use corduroy_log::{
     NewRecord, NewTopic,
@@ -291,7 +291,7 @@ fn bad_message_fails_a_test_of_rules_and_halts_no_node() {
     for kind in KINDS {
         assert!(catch_unwind(|| drop(Rules::new(Post).when("a", &Command::Break(kind.into())))).is_err(), "{kind}");
     }
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let cluster = sim.cluster(3, |node| node.service(Post)).await;
         for command in KINDS.map(|kind| Command::Break(kind.into())).iter().chain([&Command::Weigh(f64::NAN)]) {
             assert!(cluster.command::<Post>("a", command).await.is_err(), "{command:?}");
@@ -307,7 +307,7 @@ fn bad_message_fails_a_test_of_rules_and_halts_no_node() {
 
 #[test]
 fn failing_effect_backs_off_and_becomes_a_dead_letter_that_blocks_nothing() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let calls = Arc::new(Mutex::new(Vec::new()));
         let seen = calls.clone();
         let function = async move |job: Job<Mail>| -> EffectResult<Mail> {
@@ -350,7 +350,7 @@ fn failing_effect_backs_off_and_becomes_a_dead_letter_that_blocks_nothing() {
 
 #[test]
 fn effects_wait_for_their_commit_and_for_a_free_place() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let calls = Arc::new(Mutex::new(0));
         let seen = calls.clone();
         let function = async move |_: Job<Mail>| {
@@ -374,7 +374,7 @@ fn effects_wait_for_their_commit_and_for_a_free_place() {
 
 #[test]
 fn pages_of_an_index_cover_a_range_in_all_partitions() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let cluster = sim.cluster(1, |node| node.service(Post)).await;
         let all: BTreeSet<(usize, String)> = (0..30).map(|number| (1 + number % 4, format!("box-{number}"))).collect();
         for key in all.iter().flat_map(|(sent, key)| std::iter::repeat_n(key, *sent)) {

@@ -1,7 +1,7 @@
 //! The unit of work: an order during one decision.
 use super::Order;
 use bytes::Bytes;
-use corduroy::service::{At, Decide, Head, Refusal, Ticket};
+use corduroy::service::{At, CommandId, Decide, Head, Refusal};
 use corduroy_shop_proto::order as pb;
 use pb::{Participant, command::Command, event::Event};
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl<'w, 'd> Work<'w, 'd> {
 
     /// Answers waiting commands with the order after this decision.
     pub fn reply_to(&mut self, tickets: &[Bytes]) {
-        for ticket in tickets.iter().filter_map(|ticket| Ticket::from_bytes(ticket)) {
+        for ticket in tickets.iter().filter_map(|ticket| CommandId::from_bytes(ticket)) {
             self.cx.reply_to(ticket, reply_for(self.key, false));
         }
     }
@@ -105,7 +105,7 @@ pub(crate) fn cancel_timer(order: &pb::Order, cx: &mut Decide<'_, Order>) {
 }
 
 pub(crate) fn refuse_to(tickets: &[Bytes], refusal: &Refusal, cx: &mut Decide<'_, Order>) {
-    for ticket in tickets.iter().filter_map(|ticket| Ticket::from_bytes(ticket)) {
+    for ticket in tickets.iter().filter_map(|ticket| CommandId::from_bytes(ticket)) {
         cx.refuse_to(ticket, refusal.clone());
     }
 }

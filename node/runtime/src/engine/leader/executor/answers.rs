@@ -1,6 +1,6 @@
 //! Encodes the replies and refusals of a decision.
 use super::{Execution, Executor, plain_answer};
-use crate::service::{Outcome, Refusal, Reply, Ticket};
+use crate::service::{CommandId, Outcome, Refusal, Reply};
 use corduroy_log::world::panic_message;
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message;
@@ -23,7 +23,7 @@ impl Executor {
             _ => {}
         }
 
-        let answers = replies.into_iter().map(|(ticket, reply)| self.encode_answer(ticket, reply, &positions));
+        let answers = replies.into_iter().map(|(command_id, reply)| self.encode_answer(command_id, reply, &positions));
         let answers = catch_unwind(AssertUnwindSafe(|| Vec::from_iter(answers)));
         let mut answers = answers.map_err(|panic| format!("an answer panicked: {}", panic_message(&*panic)))?;
 
@@ -32,16 +32,16 @@ impl Executor {
             return Err(format!("{bytes} bytes of answers: at most {} are allowed", self.input_limit));
         }
         if let Cause::Redrive(_) = execution.cause {
-            answers.extend(plain_answer(execution.ticket, Ok(())));
+            answers.extend(plain_answer(execution.command_id, Ok(())));
         }
         Ok(answers)
     }
 
-    fn encode_answer(&self, ticket: Ticket, reply: Reply, positions: &[pb::Position]) -> pb::Answer {
+    fn encode_answer(&self, command_id: CommandId, reply: Reply, positions: &[pb::Position]) -> pb::Answer {
         let outcome = match reply {
             Reply::Value(encode) => answer::Outcome::Reply(encode(&self.state, &self.place).into()),
             Reply::Refusal(refusal) => answer::Outcome::Refusal(refusal.0),
         };
-        pb::Answer { id: ticket.to_bytes(), outcome: Some(outcome), positions: positions.to_vec() }
+        pb::Answer { id: command_id.to_bytes(), outcome: Some(outcome), positions: positions.to_vec() }
     }
 }

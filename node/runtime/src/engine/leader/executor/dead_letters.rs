@@ -1,7 +1,7 @@
 //! Dead letters: inputs that cannot be executed. Later inputs of the same key wait behind them, which is called
 //! *parked* (R58). Commands of an event are also parked if their command batch has no more room.
 use super::{Executor, StepResult, routing::route};
-use crate::service::{Refusal, Ticket};
+use crate::service::{CommandId, Refusal};
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message as _;
@@ -40,16 +40,16 @@ impl Executor {
 
     /// Executes a dead letter again, for a caller who gets the result.
     pub(crate) fn redrive(&mut self, cause: pb::CommandCause, letter: u64) -> StepResult {
-        let ticket = self.add_command(&cause);
+        let command_id = self.add_command(&cause);
         match self.state.letter(letter).cloned() {
             Some(found) => {
                 let input = found.input.clone().unwrap_or_default();
                 let redrive = Cause::Redrive(pb::Redrive { letter, command: Some(cause) });
-                self.execute_again(redrive, &input, ticket, Some(&found))
+                self.execute_again(redrive, &input, command_id, Some(&found))
             }
             None => {
                 let refusal = self.missing_letter(letter);
-                self.answer_only(Cause::Command(cause), ticket, Err(refusal))
+                self.answer_only(Cause::Command(cause), command_id, Err(refusal))
             }
         }
     }
@@ -72,13 +72,13 @@ impl Executor {
 
     /// Discards a dead letter.
     pub(crate) fn discard(&mut self, cause: pb::CommandCause, letter: u64, reason: String) -> StepResult {
-        let ticket = self.add_command(&cause);
+        let command_id = self.add_command(&cause);
         if self.state.letter(letter).is_none() {
             let refusal = self.missing_letter(letter);
-            return self.answer_only(Cause::Command(cause), ticket, Err(refusal));
+            return self.answer_only(Cause::Command(cause), command_id, Err(refusal));
         }
         let discard = Cause::Discard(pb::Discard { letter, reason, command: Some(cause) });
-        self.answer_only(discard, ticket, Ok(()))
+        self.answer_only(discard, command_id, Ok(()))
     }
 
     fn missing_letter(&self, letter: u64) -> Refusal {
@@ -108,24 +108,24 @@ impl Executor {
         &mut self,
         cause: Cause,
         input: &pb::Input,
-        ticket: Option<Ticket>,
+        command_id: Option<CommandId>,
         letter: Option<&pb::DeadLetter>,
     ) -> StepResult {
         if let Some(effect) = &input.effect {
             let effect = Some(pb::Effect { redriven: effect.redriven + 1, ..effect.clone() });
             let timer = pb::Timer { tries: 0, effect, ..super::retry_timer(input, self.draft.time, Duration::ZERO) };
-            let answers = super::plain_answer(ticket, Ok(()));
+            let answers = super::plain_answer(command_id, Ok(()));
             self.add(pb::Step { cause: Some(cause), timers: vec![timer], answers, ..pb::Step::default() });
             return StepResult::Added;
         }
-        let Some(event) = &input.event else { return self.execute(cause, input, ticket, letter) };
+        let Some(event) = &input.event else { return self.execute(cause, input, command_id, letter) };
         let source = input.source.clone().unwrap_or_default();
         match route(&*self.service, &self.place, self.input_limit, &source, event) {
             Ok(commands) => {
                 // The first command takes the event's place. The others wait if their keys are blocked.
                 let mut inputs = commands.inputs.into_iter();
-                let Some(first) = inputs.next() else { return self.answer_only(cause, ticket, Ok(())) };
-                match self.execute(cause, &first, ticket, letter) {
+                let Some(first) = inputs.next() else { return self.answer_only(cause, command_id, Ok(())) };
+                match self.execute(cause, &first, command_id, letter) {
                     StepResult::Added => self.execute_inputs(&source, inputs),
                     StepResult::Poison => StepResult::Poison,
                 }
@@ -165,9 +165,9 @@ impl Executor {
         before: Option<&pb::DeadLetter>,
     ) {
         self.start_batch();
-        let ticket = match &cause {
-            Cause::Command(command) => Ticket::from_bytes(&command.id),
-            Cause::Redrive(redrive) => redrive.command.as_ref().and_then(|command| Ticket::from_bytes(&command.id)),
+        let command_id = match &cause {
+            Cause::Command(command) => CommandId::from_bytes(&command.id),
+            Cause::Redrive(redrive) => redrive.command.as_ref().and_then(|command| CommandId::from_bytes(&command.id)),
             _ => None,
         };
         let error = shortened(error);
@@ -184,7 +184,7 @@ impl Executor {
                 "a command has failed, and is too large for a dead letter"
             );
             let why = format!("{failed}. The request is too large to be stored as a dead letter");
-            self.answer_only(cause, ticket, Err(Refusal::new("fault", why)));
+            self.answer_only(cause, command_id, Err(Refusal::new("fault", why)));
             return;
         }
         let id = before.map_or(0, |letter| letter.id);
@@ -192,7 +192,7 @@ impl Executor {
         let name = format!("{}-{}-{number}", self.service.info().name, self.place.partition);
         let refusal = Refusal::new("fault", format!("{failed}. The request is stored as dead letter {name}"))
             .text("deadLetterId", name);
-        let answers = ticket.map(|id| pb::Answer {
+        let answers = command_id.map(|id| pb::Answer {
             id: id.to_bytes(),
             outcome: Some(answer::Outcome::Refusal(refusal.0)),
             positions: Vec::new(),

@@ -102,7 +102,7 @@ fn expired_event_becomes_a_dead_letter_that_can_be_redriven() {
     execute_at(&mut executor, now, now, &record(2, 7));
     let parked: Vec<_> = executor.state().parked().map(|(key, inputs)| (key, inputs.len())).collect();
     assert_eq!((parked, executor.state().get::<Sums>("second-2")), (vec![("first", 1), ("third", 1)], Some(7)));
-    let cause = |id: u8| pb::CommandCause { id: Ticket([id; 16]).to_bytes(), ..pb::CommandCause::default() };
+    let cause = |id: u8| pb::CommandCause { id: CommandId([id; 16]).to_bytes(), ..pb::CommandCause::default() };
     executor.set_time(Timestamp(now + HOUR / 2));
     for letter in &letters {
         assert_eq!(executor.redrive(cause(letter.id as u8), letter.id), StepResult::Added);
@@ -189,7 +189,7 @@ impl Service for Postponing {
 fn postponed_command_of_a_client_is_a_fault() {
     let mut executor = executor_of(Postponing);
     executor.set_time(Timestamp(1));
-    let cause = pb::CommandCause { id: Ticket([7; 16]).to_bytes(), ..pb::CommandCause::default() };
+    let cause = pb::CommandCause { id: CommandId([7; 16]).to_bytes(), ..pb::CommandCause::default() };
     assert_eq!(executor.execute_command(cause, &checked(&5_u64).into()), StepResult::Added);
     let letters: Vec<_> = executor.state().letters().map(|letter| letter.reason.as_str()).collect();
     assert_eq!((letters, executor.state().timers().count()), (vec!["fault"], 0));
@@ -206,7 +206,7 @@ fn postponed_redrive_is_answered_and_stays_a_dead_letter() {
         assert_eq!(executor.execute_event(&source, &event), StepResult::Added);
     }
     assert_eq!((executor.state().letters().count(), executor.state().parked().count()), (1, 1), "one event is too old");
-    let cause = pb::CommandCause { id: Ticket([7; 16]).to_bytes(), ..pb::CommandCause::default() };
+    let cause = pb::CommandCause { id: CommandId([7; 16]).to_bytes(), ..pb::CommandCause::default() };
     assert_eq!(executor.redrive(cause, 1), StepResult::Added);
     let state = executor.state();
     let letters: Vec<_> = state.letters().map(|letter| (letter.reason.as_str(), letter.redriven)).collect();
@@ -219,7 +219,7 @@ fn postponed_redrive_is_answered_and_stays_a_dead_letter() {
 fn missing_dead_letter_with_any_number_is_refused_with_it() {
     let mut executor = executor_of(Unordered);
     executor.set_time(Timestamp(1));
-    let cause = pb::CommandCause { id: Ticket([7; 16]).to_bytes(), ..pb::CommandCause::default() };
+    let cause = pb::CommandCause { id: CommandId([7; 16]).to_bytes(), ..pb::CommandCause::default() };
     assert_eq!(executor.redrive(cause, u64::MAX), StepResult::Added);
     let answer = executor.draft.steps.iter().flat_map(|step| &step.answers).next().expect("the caller gets an answer");
     let Some(answer::Outcome::Refusal(refusal)) = &answer.outcome else { panic!("{answer:?}") };
@@ -272,7 +272,7 @@ fn answer_too_large_for_a_batch_is_a_fault() {
     let limits = Limits::default();
     let mut executor = executor_of(LargeReplies);
     let command = |id: u8, bytes: u64| {
-        let cause = pb::CommandCause { id: Ticket([id; 16]).to_bytes(), ..pb::CommandCause::default() };
+        let cause = pb::CommandCause { id: CommandId([id; 16]).to_bytes(), ..pb::CommandCause::default() };
         (cause, Bytes::from(checked(&bytes)))
     };
     let (cause, large) = command(1, limits.batch_bytes);
@@ -335,7 +335,7 @@ impl Service for Picky {
 }
 
 fn client(id: u8) -> pb::CommandCause {
-    pb::CommandCause { id: Ticket([id; 16]).to_bytes(), key: "key".into(), ..pb::CommandCause::default() }
+    pb::CommandCause { id: CommandId([id; 16]).to_bytes(), key: "key".into(), ..pb::CommandCause::default() }
 }
 
 fn deliver(executor: &mut Executor, record: &Record) {

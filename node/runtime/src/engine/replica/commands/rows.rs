@@ -5,7 +5,7 @@
 //! **Invariant**: frozen rows are in no table and in no checkpoint until `table_written`. Until then every checkpoint writes a new table.
 use super::{COMMAND_BYTES, PastCommand};
 use crate::service::{
-    Ticket,
+    CommandId,
     state::aggregates::{OTHER_ROWS, OtherRows, merge},
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -16,8 +16,8 @@ use prost::encoding::{decode_varint, encode_varint};
 /// With this many recent rows, a checkpoint writes a new table, however large that is. They take about 140 MB of memory.
 const MAX_RECENT: usize = 2 << 20;
 
-type Layer = OrdMap<Ticket, PastCommand>;
-type Rows = Box<dyn Iterator<Item = (Ticket, PastCommand)> + Send>;
+type Layer = OrdMap<CommandId, PastCommand>;
+type Rows = Box<dyn Iterator<Item = (CommandId, PastCommand)> + Send>;
 
 #[derive(Default)]
 pub(super) struct KeyRows {
@@ -36,13 +36,13 @@ impl KeyRows {
     }
 
     /// The newest row with this key, even if it has expired.
-    pub(super) fn get(&self, id: &Ticket) -> Option<PastCommand> {
+    pub(super) fn get(&self, id: &CommandId) -> Option<PastCommand> {
         let mut layers = [&self.recent].into_iter().chain(self.frozen.iter().rev());
         let in_memory = layers.find_map(|layer| layer.get(id).copied());
         in_memory.or_else(|| self.table.as_ref()?.get(&row_key(id)).map(decode_value))
     }
 
-    pub(super) fn insert(&mut self, id: Ticket, past: PastCommand) {
+    pub(super) fn insert(&mut self, id: CommandId, past: PastCommand) {
         self.recent.insert(id, past);
     }
 
@@ -52,14 +52,14 @@ impl KeyRows {
     }
 
     /// The recent rows that have not expired at this age, sorted.
-    pub(super) fn recent(&self, age: u64) -> impl Iterator<Item = (Ticket, PastCommand)> + Send + use<> {
+    pub(super) fn recent(&self, age: u64) -> impl Iterator<Item = (CommandId, PastCommand)> + Send + use<> {
         self.recent.clone().into_iter().filter(move |(_, past)| past.expires > age)
     }
 
     /// All rows that have not expired at this age, sorted.
-    pub(super) fn walk(&self, age: u64) -> impl Iterator<Item = (Ticket, PastCommand)> + Send + use<> {
+    pub(super) fn walk(&self, age: u64) -> impl Iterator<Item = (CommandId, PastCommand)> + Send + use<> {
         let decode =
-            |(key, value): (Bytes, Bytes)| (Ticket::from_bytes(&key[1..]).expect(VERIFIED), decode_value(value));
+            |(key, value): (Bytes, Bytes)| (CommandId::from_bytes(&key[1..]).expect(VERIFIED), decode_value(value));
         let table = self.table.as_ref().map(|table| table.range(&[OTHER_ROWS]).map(decode));
 
         let mut rows: Rows = Box::new(table.into_iter().flatten());
@@ -104,13 +104,13 @@ fn has_rows(table: &Table) -> bool {
     table.range(&[OTHER_ROWS]).next().is_some()
 }
 
-fn row_key(id: &Ticket) -> [u8; 17] {
+fn row_key(id: &CommandId) -> [u8; 17] {
     let mut key = [OTHER_ROWS; 17];
     key[1..].copy_from_slice(&id.0);
     key
 }
 
-fn encode_row(id: &Ticket, PastCommand { fingerprint, expires, answered }: PastCommand) -> (Bytes, Bytes) {
+fn encode_row(id: &CommandId, PastCommand { fingerprint, expires, answered }: PastCommand) -> (Bytes, Bytes) {
     let key = row_key(id);
     let mut row = Vec::with_capacity(COMMAND_BYTES);
     row.put_slice(&key);

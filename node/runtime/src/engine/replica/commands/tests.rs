@@ -7,7 +7,7 @@ const PRINCIPALS: [&str; 3] = ["", "ada", "bob"];
 
 fn cause(id: u8, expires: u64, by_client: bool) -> pb::CommandCause {
     pb::CommandCause {
-        id: Ticket([id; 16]).to_bytes(),
+        id: CommandId([id; 16]).to_bytes(),
         fingerprint: id.into(),
         expires,
         by_client,
@@ -47,10 +47,10 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// The commands that have not expired, and the share of each.
-type Model = BTreeMap<Ticket, (PastCommand, Option<Share>)>;
+type Model = BTreeMap<CommandId, (PastCommand, Option<Share>)>;
 
 fn check(commands: &CommandHistory, model: &Model) {
-    for id in (0..20).map(|id| Ticket([id; 16])) {
+    for id in (0..20).map(|id| CommandId([id; 16])) {
         assert_eq!(commands.get(&id), model.get(&id).map(|(past, _)| *past), "{id:?}");
     }
     for (past, share) in model.values() {
@@ -76,13 +76,13 @@ proptest! {
                     now += after;
                     commands.begin_batch(1, Timestamp(now));
                     model.retain(|_, (past, _)| past.expires > now);
-                    if let Some((past, _)) = model.get_mut(&Ticket([id; 16])) {
+                    if let Some((past, _)) = model.get_mut(&CommandId([id; 16])) {
                         past.answered = index;
-                        commands.answer(&Ticket([id; 16]), index);
+                        commands.answer(&CommandId([id; 16]), index);
                     } else {
                         let cause = cause(id, now + if by_client { 960 } else { 100 }, by_client);
                         let past = PastCommand { fingerprint: cause.fingerprint, expires: cause.expires, answered: 0 };
-                        model.insert(Ticket([id; 16]), (past, Share::of(&cause)));
+                        model.insert(CommandId([id; 16]), (past, Share::of(&cause)));
                         commands.add(&cause);
                     }
                 }
@@ -116,7 +116,7 @@ fn checkpoint_has_no_key_that_is_in_its_table() {
     let mut commands = CommandHistory::default();
     for id in 0..200 {
         commands.add(&cause(id, DAY, true));
-        commands.answer(&Ticket([id; 16]), 7);
+        commands.answer(&CommandId([id; 16]), 7);
     }
     assert_eq!(commands.snapshot()().answered.len(), 200 * COMMAND_BYTES);
 
@@ -149,11 +149,11 @@ fn command_executed_again_hides_the_earlier_one() {
     for (first, second) in [(true, true), (true, false), (false, true), (false, false)] {
         let mut commands = begun();
         commands.add(&cause(1, 10, first));
-        commands.answer(&Ticket([1; 16]), 7);
+        commands.answer(&CommandId([1; 16]), 7);
         commands.add(&pb::CommandCause { fingerprint: 9, ..cause(1, 20, second) });
 
         commands.begin_batch(1, Timestamp(9));
-        assert_eq!(commands.get(&Ticket([1; 16])), Some(PastCommand { fingerprint: 9, expires: 20, answered: 0 }));
+        assert_eq!(commands.get(&CommandId([1; 16])), Some(PastCommand { fingerprint: 9, expires: 20, answered: 0 }));
         commands.begin_batch(1, Timestamp(20));
         assert!(commands.is_empty() && !has_first(&commands));
     }
@@ -163,12 +163,12 @@ fn command_executed_again_hides_the_earlier_one() {
 fn kept_for_a_day() -> CommandHistory {
     let mut commands = begun();
     commands.add(&cause(1, DAY, true));
-    commands.answer(&Ticket([1; 16]), 7);
+    commands.answer(&CommandId([1; 16]), 7);
     commands
 }
 
 fn has_first(commands: &CommandHistory) -> bool {
-    commands.get(&Ticket([1; 16])).is_some()
+    commands.get(&CommandId([1; 16])).is_some()
 }
 
 #[test]

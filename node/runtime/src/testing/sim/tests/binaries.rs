@@ -1,5 +1,5 @@
 //! Clusters whose nodes run different services.
-use super::{Counter, MS, SECOND, Sim, SimServices, count, wait_until};
+use super::{Counter, MS, SECOND, ServiceSim, SimServices, count, wait_until};
 use crate::{
     config::{ServiceConfig, StateLimits},
     engine::calls::{CommandOptions, Services},
@@ -62,7 +62,7 @@ struct Deployment {
 
 impl Deployment {
     async fn start(
-        sim: &Sim,
+        sim: &ServiceSim,
         founders: u64,
         binaries: &[&'static str],
         partitions: u32,
@@ -118,7 +118,7 @@ impl Deployment {
 #[test]
 fn binary_is_split_under_load_and_each_command_counts_once() {
     for joins_first in [true, false] {
-        Sim::seed(1).run(async |sim| {
+        ServiceSim::seed(1).run(async |sim| {
             let keep = StateLimits { changed_bytes: 1, client_keys: 20 * SECOND, ..StateLimits::default() };
             let config = ServiceConfig { keep, ..ServiceConfig::default() };
             let nodes = Deployment::start(sim, 3, &["cm", "cm", "cm", "c", "c", "c"], 1, config).await;
@@ -159,7 +159,7 @@ fn binary_is_split_under_load_and_each_command_counts_once() {
 
 #[test]
 fn node_stays_ready_while_the_other_team_and_the_map_are_down() {
-    Sim::seed(2).run(async |sim| {
+    ServiceSim::seed(2).run(async |sim| {
         let nodes = Deployment::start(sim, 7, &["m", "m", "m", "c", "c", "c", "c"], 1, ServiceConfig::default()).await;
         let cluster = &nodes.cluster;
         let plain = NewTopic { replication: Some(2), ..NewTopic::new("plain", 7) };
@@ -188,7 +188,7 @@ fn node_stays_ready_while_the_other_team_and_the_map_are_down() {
 /// A10. A test with real processes cannot judge times.
 #[test]
 fn commands_do_not_wait_for_a_subscriber_without_a_quorum() {
-    Sim::seed(6).run(async |sim| {
+    ServiceSim::seed(6).run(async |sim| {
         let nodes = Deployment::start(sim, 6, &["c", "c", "c", "l", "l", "l"], 1, ServiceConfig::default()).await;
         let cluster = &nodes.cluster;
         let time_of_twenty = async || {
@@ -214,7 +214,7 @@ fn commands_do_not_wait_for_a_subscriber_without_a_quorum() {
 
 #[test]
 fn restored_service_refuses_commands_until_enough_nodes_run_it() {
-    Sim::seed(4).run(async |sim| {
+    ServiceSim::seed(4).run(async |sim| {
         let config = ServiceConfig { replication: Some(3), ..ServiceConfig::default() };
         let old = sim.cluster(3, move |node| node.config(config.clone()).service_with(Meter, 1)).await;
         old.command::<Meter>("a", &1).await.expect("three replicas");
@@ -238,7 +238,7 @@ fn restored_service_refuses_commands_until_enough_nodes_run_it() {
 
 #[test]
 fn voters_that_leave_or_die_are_replaced() {
-    Sim::seed(3).run(async |sim| {
+    ServiceSim::seed(3).run(async |sim| {
         let nodes = Deployment::start(sim, 7, &[""; 7], 1, ServiceConfig::default()).await;
         let logs = nodes.cluster.logs();
         assert_eq!(nodes.voters(7), [1, 2, 3, 4, 5]);
@@ -263,7 +263,7 @@ fn voters_that_leave_or_die_are_replaced() {
 
 #[test]
 fn new_service_waits_for_three_nodes_which_stay_ready() {
-    Sim::seed(4).run(async |sim| {
+    ServiceSim::seed(4).run(async |sim| {
         let nodes = Deployment::start(sim, 3, &["m"; 3], 1, ServiceConfig::default()).await;
         for machine in 1..=2 {
             nodes.update(machine, "cm").await;
@@ -283,7 +283,7 @@ fn new_service_waits_for_three_nodes_which_stay_ready() {
 
 #[test]
 fn nodes_that_join_one_founder_together_all_get_leaders() {
-    Sim::seed(5).run(async |sim| {
+    ServiceSim::seed(5).run(async |sim| {
         let config = ServiceConfig { replication: Some(3), ..ServiceConfig::default() };
         let nodes = Deployment::start(sim, 1, &["", "c", "c", "m", "m", "m", "c", "m"], 8, config).await;
         let cluster = &nodes.cluster;

@@ -3,7 +3,7 @@ use super::{SECOND, wait_until};
 use crate::{
     engine::calls::CommandError,
     service::{Aggregate, Consistency, Decide, Effect, Job, Refusal, contract},
-    testing::{Sim, SimServices},
+    testing::{ServiceSim, SimServices},
 };
 use corduroy_log::{backup::RestoreSource, testing::SimCluster};
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,7 @@ async fn paid(cluster: &SimServices) -> u32 {
 /// At the backup, one payout is at the bank, one waits for a timer, and one is not approved yet.
 #[test]
 fn restored_cluster_is_held_and_repeats_effects_under_their_keys() {
-    Sim::seed(1).run(async |sim| {
+    ServiceSim::seed(1).run(async |sim| {
         let bank = Arc::<Bank>::default();
         let called = bank.clone();
         let transfer = async move |job: Job<Transfer>| {

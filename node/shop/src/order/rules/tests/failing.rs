@@ -109,7 +109,7 @@ const STEPS: [(usize, &str, &str); 4] = [
 ];
 
 /// A checkout after this many answers.
-fn until(answers: usize) -> (Shop, Ticket) {
+fn until(answers: usize) -> (Shop, CommandId) {
     let (mut shop, ticket) = Shop::with_capacity().checking_out();
     let all: [fn(&mut Shop) -> Then<Order>; 3] = [
         |shop| shop.payment(HoldStatus::Held),

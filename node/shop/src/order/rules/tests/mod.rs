@@ -8,7 +8,7 @@ mod world;
 
 use super::*;
 use corduroy::{
-    service::{Place, Ticket, partition_of},
+    service::{CommandId, Place, partition_of},
     testing::{Rules, Then},
 };
 use corduroy_shop_proto::{delivery, payment, stock};
@@ -71,7 +71,7 @@ fn name(then: &Then<Order>) -> String {
 }
 
 /// The refusal of a waiting command.
-fn refused(then: &Then<Order>, ticket: Ticket) -> Refusal {
+fn refused(then: &Then<Order>, ticket: CommandId) -> Refusal {
     then.answer_to(ticket).expect("answered").expect_err("refused")
 }
 
@@ -103,7 +103,7 @@ impl Shop {
     }
 
     /// Places order "a" and begins its checkout, for which a caller waits.
-    fn checking_out(self) -> (Self, Ticket) {
+    fn checking_out(self) -> (Self, CommandId) {
         let mut shop = self.split();
         let ticket = shop.ask("a", checkout()).deferred().expect("the caller waits");
         (shop, ticket)

@@ -33,8 +33,8 @@ struct World {
     log: Vec<Event>,
     participants: Vec<Participant>,
     /// Waiting commands with their checkout attempt. `None`: the command waits for a cancellation.
-    waits: BTreeMap<Ticket, Option<Id>>,
-    answered: BTreeSet<Ticket>,
+    waits: BTreeMap<CommandId, Option<Id>>,
+    answered: BTreeSet<CommandId>,
     /// Attempts whose callers were refused.
     refused: BTreeSet<Id>,
     /// The confirmed attempt of each order and incarnation.
