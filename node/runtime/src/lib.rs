@@ -63,12 +63,12 @@ mod node;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-// For the command line. These are not part of the public API.
+// For the command line, and for simulators. These are not part of the public API.
 #[cfg(feature = "kafka")]
 #[doc(hidden)]
 pub use api::kafka_port;
 #[doc(hidden)]
-pub use {monitoring::status, node::os, node::signals, security::audit};
+pub use {engine::registry::Registry, monitoring::status, node::os, node::signals, security::audit};
 
 pub use api::{console, grpc, http, streams};
 pub use axum;
@@ -77,7 +77,6 @@ pub use engine::{
     calls,
     leader::loops::{LoopMonitor, LoopReporter, LoopStatus},
     projection::{self, ConsumerOffset},
-    registry::Registry,
     replica::rehearsal::RehearsalResult,
 };
 pub use node::{Builder, Node, NodeHandle};

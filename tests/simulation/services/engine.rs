@@ -618,7 +618,7 @@ fn leader_refuses_commands_for_which_the_principal_lacks_the_right() {
         });
         granted.await.unwrap();
         let pay = async |principal: &str| {
-            let options = CommandOptions { principal: principal.into(), ..CommandOptions::new(shop.id()) };
+            let options = CommandOptions { principal: Some(principal.into()), ..CommandOptions::new(shop.id()) };
             let paying = async move |services: Services<SimWorld>| {
                 let redriven = services.redrive("till", 0, 1, &options).await;
                 (services.command::<Till>("till-1", &Pay { amount: 1 }, &options).await, redriven)
@@ -666,7 +666,7 @@ fn outcome_stays_unknown_if_the_right_is_revoked_before_a_retry() {
         let pay = async |log| {
             let services = Services::new(&corduroy_runtime::Registry::default());
             services.start(&log);
-            let options = CommandOptions { principal: "ada".into(), ..CommandOptions::new(services.new_id()) };
+            let options = CommandOptions { principal: Some("ada".into()), ..CommandOptions::new(services.new_id()) };
             services.command::<Till>("till-1", &Pay { amount: 1 }, &options).await
         };
         let paid = cluster.on(1, pay).await.unwrap();

@@ -140,7 +140,7 @@ async fn set_bell(
     key: &'static str,
 ) -> Result<CommandAnswer<()>, CommandError> {
     let options =
-        CommandOptions { is_client_key: true, principal: who.into(), ..CommandOptions::new(CommandId([id; 16])) };
+        CommandOptions { is_client_key: true, principal: Some(who.into()), ..CommandOptions::new(CommandId([id; 16])) };
     let ask = async move |services: Services<_>| services.command::<Bells>(key, &Set { seconds: 1 }, &options).await;
     bells.on(1, ask).await.expect("the node runs")
 }

@@ -265,7 +265,7 @@ fn replicas_that_migrate_at_different_entries_become_equal() {
             let query = IndexQuery::equal("count", states["0"]["count"]);
             let found =
                 cluster.on(node, async move |services| services.find::<Sums<2>>(&query, |_| Consistency::Stale).await);
-            assert_eq!(found.await.unwrap().unwrap().0.rows[0].key, "0", "the index of node {node}");
+            assert_eq!(found.await.unwrap().unwrap().rows[0].key, "0", "the index of node {node}");
             cluster.power_cut(node);
             cluster.restart(node).await;
             cluster.ready().await;

@@ -69,11 +69,7 @@ impl<A: Aggregate> Service for A {
     const PARTITIONS: u32 = <A as Aggregate>::PARTITIONS;
     const PARKS: bool = <A as Aggregate>::PARKS;
     const INDEXES: &'static [&'static str] = <A as Aggregate>::INDEXES;
-    // A further index is a new version by itself.
-    const INDEX: u32 = match <A as Aggregate>::INDEXES.len() as u32 {
-        0 => 0,
-        count => count << 16 | A::INDEX_VERSION as u32,
-    };
+    const INDEX_VERSION: u16 = <A as Aggregate>::INDEX_VERSION;
     const STATE_VERSION: u32 = <A as Aggregate>::STATE_VERSION;
     const EVENT_FORMAT: u32 = <A as Aggregate>::EVENT_FORMAT;
     type Partition = ();

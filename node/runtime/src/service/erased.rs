@@ -117,7 +117,11 @@ pub(crate) fn erase<S: Service>(service: Arc<S>) -> Arc<dyn AnyService> {
     let info = ServiceInfo {
         name: S::NAME,
         type_name: type_name::<S>(),
-        index_version: S::INDEX,
+        // A further index is a new version by itself.
+        index_version: match S::INDEXES.len() as u32 {
+            0 => 0,
+            count => count << 16 | u32::from(S::INDEX_VERSION),
+        },
         state_version: S::STATE_VERSION,
         event_format: S::EVENT_FORMAT,
         topics: sources.topics(),

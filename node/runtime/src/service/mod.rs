@@ -137,11 +137,10 @@ pub trait Service: Contract + Send + Sync + Sized {
     /// Whether an event or timer waits while there is a dead letter with its key. Commands of clients never wait. Set
     /// it to `false` if the order of inputs does not matter.
     const PARKS: bool = true;
-    /// Version of [`Service::index`]. Increase it when that function changes, so that the indexes are rebuilt. 0: the
-    /// service has no index.
-    const INDEX: u32 = 0;
-    /// The names of the indexes that an [`IndexQuery`] can use.
+    /// The names of the indexes in [`Service::index`]. Without any, that function is not called.
     const INDEXES: &'static [&'static str] = &[];
+    /// Increase it when [`Service::index`] changes, so that the indexes are rebuilt.
+    const INDEX_VERSION: u16 = 1;
     /// Raise it when the same events give another state than before: after a change of a state's fields, or of `evolve`. A node
     /// then rebuilds its states from the events when it starts.
     const STATE_VERSION: u32 = 1;
@@ -294,9 +293,8 @@ pub struct Input<'a, S: Service> {
 pub enum Origin<'a> {
     /// A client sent it.
     Client {
-        /// Name of the caller, from [`CommandOptions::principal`](crate::calls::CommandOptions::principal). Empty:
-        /// anonymous.
-        principal: &'a str,
+        /// Its [`CommandOptions::principal`](crate::calls::CommandOptions::principal).
+        principal: Option<&'a str>,
     },
     /// A source made it from this event.
     Event(EventPosition<'a>),

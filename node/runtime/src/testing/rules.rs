@@ -90,7 +90,7 @@ impl<S: Service> Rules<S> {
         self.commands += 1;
         let mut id = [0; 16];
         id[8..].copy_from_slice(&self.commands.to_be_bytes());
-        self.decide(key, command, Origin::Client { principal: "" }, 0, Some(CommandId(id)), &pb::Step::default())
+        self.decide(key, command, Origin::Client { principal: None }, 0, Some(CommandId(id)), &pb::Step::default())
     }
 
     /// Delivers an event of the service `C`. Returns the results of the commands that its source makes from it, in order.

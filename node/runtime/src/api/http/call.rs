@@ -361,7 +361,7 @@ impl Call {
             let options = CommandOptions {
                 is_client_key: self.key().is_from_client(),
                 request: hash_of_key(self.key().text()),
-                principal: self.principal().name().to_owned(),
+                principal: Some(self.principal().name()).filter(|name| !name.is_empty()).map(str::to_owned),
                 user,
                 timeout: self.services().default_timeout(),
                 ..CommandOptions::new(id)

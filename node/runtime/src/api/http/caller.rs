@@ -175,12 +175,13 @@ impl<S: Contract> Caller<S> {
         query.check_index::<S>().map_err(Problem::bug)?;
         query.bounds().map_err(|(name, why)| Problem::malformed(name, why))?;
 
-        let found = call.services().find::<S>(&query, |partition| call.consistency(Self::at(partition))).await;
+        let found =
+            call.services().find_encoded(S::NAME, &query, |partition| call.consistency(Self::at(partition))).await;
         let (page, reads) = found.map_err(|error| Problem::of_read(&error, S::NAME))?;
         for read in reads {
             call.record_read(Self::at(read.position.partition), Ok(read))?;
         }
-        Ok(page)
+        page.decode().map_err(|error| Problem::of_read(&error, S::NAME))
     }
 
     /// Reads the state of a partition beside its aggregates: [`Service::Partition`].

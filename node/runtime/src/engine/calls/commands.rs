@@ -27,8 +27,8 @@ pub struct CommandOptions {
     /// Hash of the content, to detect another command with the same key. 0: the hash of the encoded command is used.
     pub fingerprint: u64,
     /// Name of the principal that asks for the command. The leader checks its rules, and quotas of idempotency keys apply
-    /// per principal. Empty: this node, which may send any command.
-    pub principal: String,
+    /// per principal. `None`: no rules are checked, because the program itself asks, or nobody signs in to this cluster.
+    pub principal: Option<String>,
     /// The end user that the principal acts for. Each has a quota of idempotency keys of their own.
     pub user: Option<String>,
     /// Maximum time to wait for the answer, including retries.
@@ -43,7 +43,7 @@ impl CommandOptions {
             is_client_key: false,
             request: 0,
             fingerprint: 0,
-            principal: String::new(),
+            principal: None,
             user: None,
             timeout: ServiceConfig::default().timeout,
         }
@@ -246,7 +246,7 @@ impl<W: World> Services<W> {
             id: options.id.to_bytes(),
             fingerprint,
             expires: 0,
-            principal: options.principal.clone(),
+            principal: options.principal.clone().unwrap_or_default(),
             user: options.user.as_ref().map_or(0, |user| xxh3_64(user.as_bytes()).max(1)),
             by_client: options.is_client_key,
             request: options.request,

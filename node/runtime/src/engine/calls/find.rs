@@ -11,8 +11,7 @@ const PAGE_BYTES: usize = 16 << 20;
 
 impl<W: World> Services<W> {
     /// Finds aggregates of all partitions by an index. The page is full unless it is the last one, or has 16 MiB. Each
-    /// partition is read at its own moment, with the consistency that `consistency` returns for its number. Also returns
-    /// the positions of these reads.
+    /// partition is read at its own moment, with the consistency that `consistency` returns for its number.
     ///
     /// # Errors
     /// As [`Services::find_in`]. [`LogError::Invalid`] for a wrong index, limit or cursor.
@@ -20,13 +19,13 @@ impl<W: World> Services<W> {
         &self,
         query: &IndexQuery,
         consistency: impl Fn(u32) -> Consistency,
-    ) -> Result<(Page<S::State>, Vec<QueryResult<()>>), LogError> {
+    ) -> Result<Page<S::State>, LogError> {
         query.check_index::<S>().map_err(LogError::Invalid)?;
-        let (page, reads) = self.find_encoded(S::NAME, query, consistency).await?;
-        Ok((page.decode()?, reads))
+        let (page, _) = self.find_encoded(S::NAME, query, consistency).await?;
+        page.decode()
     }
 
-    /// As [`Services::find`], with encoded states.
+    /// As [`Services::find`], with encoded states. Also returns the positions of the reads.
     pub(crate) async fn find_encoded(
         &self,
         service: &str,

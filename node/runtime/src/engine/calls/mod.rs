@@ -14,9 +14,10 @@ pub use self::{
     commands::{CommandAnswer, CommandError, CommandOptions},
     idempotency_key::{derived_id, hash_of_key, id_of_key},
     queries::QueryResult,
-    replay::{AggregateHistory, HistoryEvent, ReplayEnd},
 };
 pub(crate) use queries::Selection;
+#[doc(hidden)]
+pub use replay::{AggregateHistory, HistoryEvent, ReplayEnd};
 
 use crate::{
     engine::{leader::loops::LoopMonitor, registry::Registry},

@@ -116,6 +116,7 @@ impl<W: World> Services<W> {
     ///
     /// # Errors
     /// As [`Services::get`].
+    #[doc(hidden)]
     pub async fn query(
         &self,
         service: &str,

@@ -119,6 +119,7 @@ impl<W: World> Services<W> {
     /// # Errors
     /// [`LogError::UnknownTopic`]. [`LogError::Unavailable`] if this build cannot read an event.
     /// [`LogError::Trimmed`] unless the partition has all its events: the rest of them would give a wrong state.
+    #[doc(hidden)]
     pub async fn replay(
         &self,
         service: &str,

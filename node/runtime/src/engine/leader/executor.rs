@@ -447,7 +447,9 @@ impl Executor {
     fn call_rules(&mut self, execution: &Execution<'_>) -> Result<Decision, Unreadable> {
         let pb::Input { key, command, source, tries, .. } = execution.input;
         let origin = match (&execution.cause, source) {
-            (Cause::Command(command), _) => Origin::Client { principal: &command.principal },
+            (Cause::Command(command), _) => {
+                Origin::Client { principal: Some(&*command.principal).filter(|name| !name.is_empty()) }
+            }
             (_, Some(source)) => Origin::Event(EventPosition::of(source)),
             _ => Origin::Timer,
         };

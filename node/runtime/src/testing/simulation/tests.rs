@@ -387,7 +387,7 @@ fn pages_of_an_index_cover_a_range_in_all_partitions() {
                 let query = IndexQuery::range("sent", 2..4).limit(limit as u32).after(next);
                 let found = cluster
                     .on(1, async move |services| services.find::<Post>(&query, |_| Consistency::Linearizable).await);
-                let (page, _) = found.await.expect("it runs").expect("it answers");
+                let page = found.await.expect("it runs").expect("it answers");
                 assert_eq!(page.rows.into_iter().map(|row| (row.state.sent, row.key)).collect::<Vec<_>>(), wanted);
                 next = page.next;
             }

@@ -3,7 +3,9 @@ use corduroy::service::IndexKey;
 use corduroy_shop_proto::delivery::{self as pb, Status};
 
 /// Increment it when [`of`] returns other keys: then the index is rebuilt.
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const VERSION: u16 = 1;
+/// The names of the indexes.
+pub(crate) const NAMES: &[&str] = &["day", "state"];
 
 /// The index key of deliveries on a day, in days since 1970-01-01.
 pub fn of_day(day: i64) -> IndexKey {

@@ -50,7 +50,8 @@ contract!(Delivery = pb::DeliveryContract);
 impl Service for Delivery {
     /// One partition counts the slots of a day.
     const PARTITIONS: u32 = 1;
-    const INDEX: u32 = index::VERSION;
+    const INDEXES: &'static [&'static str] = index::NAMES;
+    const INDEX_VERSION: u16 = index::VERSION;
 
     type Partition = pb::Partition;
 

@@ -4,7 +4,9 @@ use corduroy::service::IndexKey;
 use corduroy_shop_proto::order::{self as pb, state::State};
 
 /// Version of the indexes. Raise it when the result of [`of`] changes: all nodes then rebuild them.
-pub(crate) const VERSION: u32 = 2;
+pub(crate) const VERSION: u16 = 2;
+/// The names of the indexes.
+pub(crate) const NAMES: &[&str] = &["customer", "status", "day"];
 
 /// The index key for the orders of a customer. Case is ignored.
 pub fn of_customer(customer: &str) -> IndexKey {

@@ -74,7 +74,8 @@ contract!(Order = pb::OrderContract);
 impl Service for Order {
     /// The aliases of an order are in its partition.
     const LOCAL_KEYS: bool = true;
-    const INDEX: u32 = index::VERSION;
+    const INDEXES: &'static [&'static str] = index::NAMES;
+    const INDEX_VERSION: u16 = index::VERSION;
 
     type Partition = pb::Partition;
 

@@ -4,7 +4,9 @@ use corduroy_shop_proto::voucher as pb;
 use pb::state::State;
 
 /// Increment it when [`of`] returns other keys: then the index is rebuilt.
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const VERSION: u16 = 1;
+/// The names of the indexes.
+pub(crate) const NAMES: &[&str] = &["customer", "order", "redeemed"];
 
 /// The index key of vouchers that belong to a customer.
 pub fn of_customer(customer: &str) -> IndexKey {

@@ -61,7 +61,8 @@ contract!(Voucher = pb::VoucherContract);
 impl Service for Voucher {
     /// The code of a voucher is in its partition.
     const LOCAL_KEYS: bool = true;
-    const INDEX: u32 = index::VERSION;
+    const INDEXES: &'static [&'static str] = index::NAMES;
+    const INDEX_VERSION: u16 = index::VERSION;
 
     type Partition = ();
 
