@@ -30,7 +30,7 @@ pub fn main() -> Result<(), Box<dyn Error>> {
             println!("acknowledged at offset {}: on disk on two of three nodes", ack.first_offset);
         }
 
-        let leads = |id: &u64| nodes[id].1.leader_and_replicas("order", 0).is_ok_and(|(leader, _)| leader == Some(*id));
+        let leads = |id: &u64| nodes[id].1.leadership("order", 0).is_ok_and(|known| known.leader == Some(*id));
         let leader = nodes.keys().copied().find(leads).ok_or("there is no leader")?;
         let killed = Instant::now();
         nodes.remove(&leader).ok_or("the leader does not run here")?.0.shutdown_background();

@@ -106,7 +106,7 @@ pub use self::{
     id::{ClusterId, LogId, NodeId, Offset, PartitionId, Term, Vote},
     join::{JoinError, JoinRequest, join, saved_address},
     limits::Limits,
-    log::{Log, Member, MemberState, Readiness, Removal, Subscription, TopicSize},
+    log::{Leadership, Log, Member, MemberState, Readiness, Removal, Subscription, TopicSize},
     partition::{
         AppendOptions, CURSOR_NAME_BYTES, Expect, LimitUsage, Partition, PartitionInfo, PlacedBatch, ReadResult,
         RetentionDelay, Role, check_cursor_name,

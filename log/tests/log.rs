@@ -143,7 +143,7 @@ fn invalid_append_is_refused_and_writes_nothing() {
         assert!(matches!(out_of_range, Some(LogError::PartitionOutOfRange { count: 1, .. })), "{out_of_range:?}");
         let again = NewTopic::new("order", 1);
         assert_eq!(log.create_topic(again).await, Err(LogError::TopicExists("order".into())));
-        assert_eq!(partition.offsets(Consistency::Linearizable).await, Ok((0, 0)));
+        assert_eq!(partition.offsets(Consistency::Linearizable).await, Ok(0..0));
     });
 }
 
@@ -254,7 +254,7 @@ fn acknowledged_records_survive_power_cut() {
             let offsets = log.partition("order", 0).unwrap().offsets(Consistency::Linearizable).await;
             (offsets, log.boot_epoch())
         });
-        assert_eq!(found.await.expect("the node was not killed"), (Ok((0, 100)), 2));
+        assert_eq!(found.await.expect("the node was not killed"), (Ok(0..100), 2));
     });
 }
 

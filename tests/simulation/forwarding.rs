@@ -250,7 +250,7 @@ fn node_without_a_replica_knows_the_leader() {
         let remote = cluster.nodes().into_iter().find(|node| !replicas.contains(node)).expect("three of five");
         let known_after = async |seconds: u64| {
             sim.sleep(Duration::from_secs(seconds)).await;
-            cluster.log(remote).unwrap().leader_and_term(TOPIC, 0).unwrap().0
+            cluster.log(remote).unwrap().leadership(TOPIC, 0).unwrap().leader
         };
         let first = cluster.await_leader(TOPIC, 0).await;
         assert_eq!(known_after(5).await, Some(first));

@@ -217,7 +217,10 @@ fn late_answers_to_an_append_confirm_no_read_at_a_deposed_leader() {
                 }
                 late_commits += u32::from(idle.replica(old).info().end == end - 1);
                 let read = read.await.unwrap();
-                assert!(!read.as_ref().is_ok_and(|seen| seen.1 < end), "seed {seed}: {read:?} after the end was {end}");
+                assert!(
+                    !read.as_ref().is_ok_and(|seen| seen.end < end),
+                    "seed {seed}: {read:?} after the end was {end}"
+                );
             };
             drop(futures::join!(idle.append(), depose));
         });

@@ -137,7 +137,7 @@ pub fn bounds(cluster: &SimCluster, node: NodeId, topic: &str) -> Range<Offset> 
 pub async fn check_records(cluster: &SimCluster, node: NodeId, topic: &'static str, end: Offset) -> Offset {
     let check = async move |log: Log<SimWorld>| {
         let partition = log.partition(topic, 0).unwrap();
-        let (start, found) = partition.offsets(Consistency::Linearizable).await.unwrap();
+        let Range { start, end: found } = partition.offsets(Consistency::Linearizable).await.unwrap();
         assert_eq!(found, end);
         if let Some(before) = start.checked_sub(1) {
             let refused = partition.read(before, 1, 1, Consistency::Stale).await;

@@ -194,7 +194,7 @@ impl<'a> Run<'a> {
     fn is_promised(&self, network: &Network, node: NodeId, call: Call) -> bool {
         let log = self.services.logs().log(node).expect("no node ends");
         let works = |(topic, partition): (&str, u32)| {
-            let (_, replicas) = log.leader_and_replicas(topic, partition).expect("the topics were created before");
+            let replicas = log.leadership(topic, partition).expect("the topics were created before").replicas;
             network.works_at(node, &replicas)
         };
         call.partitions(network.size as u32).into_iter().all(works)

@@ -388,7 +388,7 @@ impl<'a> Run<'a> {
             self.services.start_restored(self.logs.restore(VAULT, source, &[]).await.map_err(failed)?.0).await;
         let read = restored.logs().on(VAULT, async |log| {
             let cursor = log.partition("orders", 0)?.cursor("biller", Consistency::Linearizable).await?;
-            let (_, invoices) = log.partition("invoices", 0)?.offsets(Consistency::Linearizable).await?;
+            let invoices = log.partition("invoices", 0)?.offsets(Consistency::Linearizable).await?.end;
             Ok::<_, LogError>((cursor.map_or(0, |cursor| cursor.offset), invoices))
         });
         let (cursor, invoices) = read.await.map_err(failed)?.map_err(failed)?;

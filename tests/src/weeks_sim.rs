@@ -297,7 +297,7 @@ impl<'a> Run<'a> {
             let read = async |log: Log<SimWorld>| {
                 let partition = log.partition(TOPIC, 0)?;
                 loop {
-                    let (start, _) = partition.offsets(Consistency::Linearizable).await?;
+                    let start = partition.offsets(Consistency::Linearizable).await?.start;
                     match partition.read(start, 1 << 20, u32::MAX, Consistency::Stale).await {
                         Err(LogError::Trimmed { .. }) => {}
                         page => {

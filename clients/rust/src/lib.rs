@@ -85,7 +85,7 @@ pub use corduroy_proto::{
 pub use corduroy_tls::Credentials;
 pub use error::Error;
 pub use group::{GroupBuilder, GroupConsumer};
-pub use members::{MoveView, ServiceView};
+pub use members::{MoveView, Removal, ServiceView};
 pub use pool::{Channel, FORWARD_TO};
 pub use producer::{Delivery, Keyless, Producer, ProducerBuilder};
 pub use read::{Offsets, ReadOptions, RecordPage};

@@ -98,6 +98,15 @@ impl From<&v1::Move> for MoveView {
     }
 }
 
+/// The removal of a node, which has begun.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Removal {
+    /// Number of partitions that have to move before the node has left.
+    pub partitions: u32,
+    /// After [`Admin::remove_lost_node`]: what became of each partition without a majority, as a sentence.
+    pub forced: Vec<String>,
+}
+
 impl Admin {
     /// Moves the replicas of a node to other nodes, and then removes it from the cluster. Returns the number of
     /// partitions to move, without waiting for them: [`Admin::cluster`] shows the progress. The node may be dead.
@@ -113,16 +122,15 @@ impl Admin {
     }
 
     /// As [`Admin::remove_node`], for a node that is lost for good. **This can lose acknowledged records**: partitions that
-    /// have no majority without it go on with the replica that is left, or begin again empty, at offset 0. Returns a
-    /// sentence about each of them, too.
+    /// have no majority without it go on with the replica that is left, or begin again empty, at offset 0.
     ///
     /// # Errors
     /// Also `Invalid` if the node answers, or if a service depends on the records that would be lost.
-    pub async fn remove_lost_node(&self, id: u64) -> Result<(u32, Vec<String>), Error> {
+    pub async fn remove_lost_node(&self, id: u64) -> Result<Removal, Error> {
         let removed = self.call(CallKind::Idempotent, |mut node| async move {
             Ok(node.remove_node(v1::RemoveNodeRequest { id, force: true }).await?.into_inner())
         });
-        removed.await.map(|removed| (removed.partitions, removed.forced))
+        removed.await.map(|removed| Removal { partitions: removed.partitions, forced: removed.forced })
     }
 
     /// Cancels [`Admin::remove_node`]. Replicas that have moved stay where they are.

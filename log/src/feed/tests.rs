@@ -249,9 +249,9 @@ fn partition_bounds_are_known_on_nodes_without_replica() {
         append(&cluster, 0, 30).await;
         let bounds =
             |consistency| cluster.on(remote, async move |log: Log<SimWorld>| log.offsets(TOPIC, 0, consistency).await);
-        assert_eq!(bounds(Consistency::Linearizable).await.unwrap(), Ok((0, 30)));
-        assert_eq!(bounds(Consistency::Session(30)).await.unwrap(), Ok((0, 30)));
-        assert!(bounds(Consistency::Stale).await.unwrap().is_ok_and(|(start, end)| start == 0 && end <= 30));
+        assert_eq!(bounds(Consistency::Linearizable).await.unwrap(), Ok(0..30));
+        assert_eq!(bounds(Consistency::Session(30)).await.unwrap(), Ok(0..30));
+        assert!(bounds(Consistency::Stale).await.unwrap().is_ok_and(|kept| kept.start == 0 && kept.end <= 30));
         let unknown =
             cluster.on(remote, async |log: Log<SimWorld>| log.offsets("nothing", 0, Consistency::Stale).await);
         assert_eq!(unknown.await.unwrap(), Err(LogError::UnknownTopic("nothing".into())));

@@ -122,7 +122,7 @@ impl<W: World> Log<W> {
         self.refresh_members().await?;
         let controller = self.controller();
         let (members, ids) = (controller.members.all(), controller.members.ids());
-        let unreachable: Vec<NodeId> = self.disconnected_peers().into_iter().map(|(peer, _)| peer).collect();
+        let unreachable: Vec<NodeId> = self.disconnected_peers().into_keys().collect();
         let partitions = check_removal(&controller.map.get(), &ids, &unreachable, node).map_err(LogError::Invalid)?;
         // The map does not know a configured node that has never started.
         let is_registered = controller.map.get().nodes.contains_key(&node);

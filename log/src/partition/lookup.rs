@@ -53,7 +53,7 @@ impl<W: World> Partition<W> {
         since: Option<Timestamp>,
         consistency: Consistency,
     ) -> Result<(Offset, Offset), LogError> {
-        let Some(time) = since else { return self.offsets(consistency).await };
+        let Some(time) = since else { return self.offsets(consistency).await.map(|kept| (kept.start, kept.end)) };
         self.offset_at(time, consistency).await.map(|found| (found.offset, found.end))
     }
 

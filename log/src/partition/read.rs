@@ -55,10 +55,11 @@ impl<W: World> Partition<W> {
         Ok(ReadResult { records, start: self.core.applied.start().min(offset), end })
     }
 
-    /// The first offset that is still stored, and the first one that cannot be read yet.
-    pub async fn offsets(&self, consistency: Consistency) -> Result<(Offset, Offset), LogError> {
+    /// The offsets that can be read: from the first one that is still stored, up to the end.
+    pub async fn offsets(&self, consistency: Consistency) -> Result<Range<Offset>, LogError> {
         self.core.await_consistency(consistency).await?;
-        Ok(self.core.bounds())
+        let (start, end) = self.core.bounds();
+        Ok(start..end)
     }
 
     /// Tells a follower how far it must have applied the log before it may serve a linearizable read.

@@ -37,7 +37,7 @@ fn terms(cluster: &SimCluster) -> Vec<Term> {
 }
 
 fn detours(cluster: &SimCluster, node: NodeId) -> Vec<(NodeId, NodeId)> {
-    cluster.log(node).unwrap().detours()
+    Vec::from_iter(cluster.log(node).unwrap().detours())
 }
 
 /// Appends to a partition, and reads its end. Returns the time that the slower of both took.

@@ -116,10 +116,14 @@ impl Cluster {
         self.layout.write_node_config(id, &members)
     }
 
-    /// The ports of a node: for other nodes, and for gRPC clients.
-    pub fn ports_of(&self, id: u64) -> (u16, u16) {
-        let member = self.layout.member(id);
-        (member.peer, member.grpc)
+    /// The port of a node for other nodes.
+    pub fn peer_port_of(&self, id: u64) -> u16 {
+        self.layout.member(id).peer
+    }
+
+    /// The port of a node for gRPC clients.
+    pub fn grpc_port_of(&self, id: u64) -> u16 {
+        self.layout.member(id).grpc
     }
 
     /// Data directory of one node.

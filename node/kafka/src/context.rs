@@ -3,7 +3,7 @@ use crate::codec::{
     Code, Error,
     messages::{Broker, RequestHeader, Topic},
 };
-use corduroy_log::{Log, LogError, NodeId, Partition, check_topic_name};
+use corduroy_log::{Leadership, Log, LogError, NodeId, Partition, check_topic_name};
 use corduroy_runtime::{
     access::Right,
     groups,
@@ -77,7 +77,7 @@ impl Context {
         let mut members = self.log().members();
         let gone = self.log().disconnected_peers();
         if self.log().list_topics().is_ok() && 2 * gone.len() < members.len() {
-            members.retain(|member| gone.iter().all(|(node, _)| *node != member.address.id));
+            members.retain(|member| !gone.contains_key(&member.address.id));
         }
         let broker = |member: corduroy_log::Member| {
             let (host, port) = member.kafka.rsplit_once(':')?;
@@ -94,15 +94,15 @@ impl Context {
 
     /// The leader of a partition, if it is known to work.
     pub(crate) fn leader(&self, topic: &str, index: u32) -> Option<i32> {
-        let leader = self.log().leader_and_term(topic, index).ok()?.0?;
+        let leader = self.log().leadership(topic, index).ok()?.leader?;
         (leader != self.log().node() || self.led_partition(topic, index).is_ok()).then_some(leader as i32)
     }
 
     /// Whether this node reaches no majority of a partition's replicas.
     pub(crate) fn lacks_majority(&self, topic: &str, index: u32) -> bool {
-        let Ok((_, replicas)) = self.log().leader_and_replicas(topic, index) else { return false };
+        let Ok(Leadership { replicas, .. }) = self.log().leadership(topic, index) else { return false };
         let gone = self.log().disconnected_peers();
-        let is_gone = |replica: &&NodeId| gone.iter().any(|(node, _)| node == *replica);
+        let is_gone = |replica: &&NodeId| gone.contains_key(replica);
         2 * replicas.iter().filter(is_gone).count() >= replicas.len()
     }
 

@@ -13,7 +13,7 @@ use futures::{
     StreamExt as _,
     stream::{BoxStream, FuturesUnordered},
 };
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, ops::Range, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
 /// The records of a response end after this many bytes, and those of a partition.
@@ -72,7 +72,7 @@ impl Reading {
         let partition = readable(cx, topic, request.index)?;
         let next = u64::try_from(request.offset).map_err(|_| Code::OFFSET_OUT_OF_RANGE)?;
         if next > partition.applied_offset()
-            && next > partition.offsets(Consistency::Linearizable).await.map_err(read_error)?.1
+            && next > partition.offsets(Consistency::Linearizable).await.map_err(read_error)?.end
         {
             return Err(Code::OFFSET_OUT_OF_RANGE);
         }
@@ -194,7 +194,7 @@ pub(crate) async fn list_offsets(cx: &Context, request: ListOffsets) -> ListOffs
 async fn find_offset(cx: &Context, topic: &str, index: u32, timestamp: i64) -> Result<Option<(Offset, i64)>, Code> {
     let partition = readable(cx, topic, index)?;
     if let LATEST | EARLIEST = timestamp {
-        let (start, end) = partition.offsets(Consistency::Linearizable).await.map_err(read_error)?;
+        let Range { start, end } = partition.offsets(Consistency::Linearizable).await.map_err(read_error)?;
         return Ok(Some((if timestamp == LATEST { end } else { start }, -1)));
     }
     let time = Timestamp(u64::try_from(timestamp).map_err(|_| Code::UNSUPPORTED_VERSION)?.saturating_mul(1000));

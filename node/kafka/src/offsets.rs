@@ -144,7 +144,7 @@ async fn partitions_of(cx: &Context, group: &str) -> Result<Vec<Topic<u32>>, Err
 async fn cursor(cx: &Context, group: &str, topic: &str, index: u32) -> Result<Option<Cursor>, Error> {
     cx.check_read(topic)?;
     let read = async {
-        if let Err(LogError::UnknownTopic(_)) = cx.log().leader_and_term(topic, index) {
+        if let Err(LogError::UnknownTopic(_)) = cx.log().leadership(topic, index) {
             cx.session.find_topic(topic).await?;
         }
         cx.log().cursor(topic, index, group, Consistency::Linearizable).await

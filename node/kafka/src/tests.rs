@@ -129,9 +129,9 @@ async fn script() {
     log.commit_cursor("T", 0, "g", 0, 1 << 60, "").await.unwrap();
     assert_eq!(at_leader(log, commit).await.0, Code::NONE);
 
-    let leader = log.leader_and_term("T", 0).unwrap().0.unwrap_or(replicas[0]);
+    let leader = log.leadership("T", 0).unwrap().leader.unwrap_or(replicas[0]);
     cluster.stop_node(leader).await;
-    while log.leader_and_term("T", 0).unwrap().0 == Some(leader) {
+    while log.leadership("T", 0).unwrap().leader == Some(leader) {
         sleep(PAUSE).await;
     }
     for (sequence, offset) in [(i32::MAX, 0), (1, 2)] {
@@ -175,7 +175,7 @@ async fn script() {
 
     // Without a majority, no answer may reset a consumer. For a moment the last replica still believes that it leads.
     let mut running = Vec::from_iter(replicas.into_iter().filter(|node| *node != leader));
-    running.sort_by_key(|node| log.leader_and_term("T", 0).unwrap().0 == Some(*node));
+    running.sort_by_key(|node| log.leadership("T", 0).unwrap().leader == Some(*node));
     let (mut last, _) = Client::connect(log, running[1]).await;
     cluster.stop_node(running[0]).await;
     let past_the_end =

@@ -342,8 +342,8 @@ async fn cursors(
         let name = name.clone();
         async move {
             let ends = log.offsets(&name, partition, Consistency::Linearizable).await;
-            let (first, end) = ends.map_err(|error| Problem::of_read(&error, &format!("{name}/{partition}")))?;
-            let offset = if from_earliest { first } else { end };
+            let kept = ends.map_err(|error| Problem::of_read(&error, &format!("{name}/{partition}")))?;
+            let offset = if from_earliest { kept.start } else { kept.end };
             Ok(pb::Cursor { topic: name, partition, offset, topic_id, restored_at: 0 })
         }
     };

@@ -179,9 +179,8 @@ fn command_without_quorum_is_answered_within_four_seconds() {
 async fn roles_of_nodes(shop: &SimServices) -> (NodeId, Vec<NodeId>, NodeId) {
     let leader = shop.leader::<Till>("till-1").await;
     let partition = partition_of("till-1", Till::PARTITIONS);
-    let replicas = shop.on(leader, async move |services| {
-        services.log().unwrap().leader_and_replicas(Till::NAME, partition).unwrap().1
-    });
+    let replicas = shop
+        .on(leader, async move |services| services.log().unwrap().leadership(Till::NAME, partition).unwrap().replicas);
     let replicas = replicas.await.unwrap();
     let other = (1..=4).find(|node| !replicas.contains(node)).unwrap();
     (leader, replicas.into_iter().filter(|node| *node != leader).collect(), other)

@@ -208,7 +208,7 @@ impl Client {
 
     async fn read(&self, partition: u32) -> Result<(), Failure> {
         let known = self.acknowledged().ends.get(&partition).copied().unwrap_or(0);
-        let (_, end) = self.log.offsets(TOPIC, partition, Linearizable).await?;
+        let end = self.log.offsets(TOPIC, partition, Linearizable).await?.end;
         self.note_end(partition, end);
         check_fresh(end >= known, || format!("{TOPIC}/{partition} ends at {end}, after it ended at {known}"))
     }

@@ -13,7 +13,7 @@ use corduroy_log::{
     Consistency, Log, LogError, NewRecord, NewTopic, NodeId, Offset, Record, Retention, testing::SimWorld,
     wal::read_offline,
 };
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{ops::Range, path::Path, sync::Arc, time::Duration};
 
 pub(super) const TOPIC: &str = "clicks";
 /// Pause between two appends.
@@ -99,7 +99,7 @@ async fn read(run: &Arc<Run>, node: NodeId) -> CallOutcome<Result<(Offset, Offse
     let read = async move |log: Log<SimWorld>| {
         let wrong = |what: String| Err(ReadError::Wrong(format!("{TOPIC}/0 on node {node}: {what}")));
         let partition = log.partition(TOPIC, 0).map_err(ReadError::Refused)?;
-        let (start, end) = partition.offsets(Consistency::Linearizable).await.map_err(ReadError::Refused)?;
+        let Range { start, end } = partition.offsets(Consistency::Linearizable).await.map_err(ReadError::Refused)?;
         let is_short = start > 0 && end - start < KEPT_RECORDS && are_most_clocks_right(&own_run);
         if end < acknowledged || is_short {
             return wrong(format!("it has the offsets {start}..{end}, and {acknowledged} records were acknowledged"));

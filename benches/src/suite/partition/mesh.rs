@@ -32,7 +32,8 @@ impl Mesh {
         let ids = cluster.ids();
         let mut mesh = Mesh { between: BTreeMap::new(), clients: BTreeMap::new() };
         for to in &ids {
-            let (peer, grpc) = cluster.ports_of(*to);
+            let peer = cluster.peer_port_of(*to);
+            let grpc = cluster.grpc_port_of(*to);
             if with_clients {
                 mesh.clients.insert(*to, start_proxy(grpc).await?);
             }

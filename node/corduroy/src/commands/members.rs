@@ -5,7 +5,7 @@ use crate::{
     exit::Failure,
     output::{Format, Output, confirm, count, table},
 };
-use corduroy_client::{ClusterStatus, DiskView, Error, MoveView, NodeView};
+use corduroy_client::{ClusterStatus, DiskView, Error, MoveView, NodeView, Removal};
 use corduroy_log::CLUSTER_TOPIC;
 use corduroy_log::ServiceBuild;
 use corduroy_runtime::status::{Member, Move};
@@ -77,9 +77,9 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 if force && !yes {
                     confirm(&consequence_of_force(&admin.cluster().await?, id))?;
                 }
-                let (partitions, forced) = match force {
+                let Removal { partitions, forced } = match force {
                     true => admin.remove_lost_node(id).await.map_err(refusal)?,
-                    false => (admin.remove_node(id).await.map_err(refusal)?, Vec::new()),
+                    false => Removal { partitions: admin.remove_node(id).await.map_err(refusal)?, forced: Vec::new() },
                 };
                 forced.iter().for_each(|partition| eprintln!("warning: {partition}"));
                 match format {

@@ -26,6 +26,7 @@ use corduroy_log::{
 use futures::future::{BoxFuture, join_all};
 use std::{
     collections::BTreeMap,
+    ops::Range,
     time::{Duration, Instant},
 };
 
@@ -100,7 +101,7 @@ pub(crate) async fn offsets_of_each(
     topic: &str,
     partitions: &[u32],
     consistency: corduroy_log::Consistency,
-) -> Result<Vec<Result<(Offset, Offset), LogError>>, LogError> {
+) -> Result<Vec<Result<Range<Offset>, LogError>>, LogError> {
     let offsets = join_all(partitions.iter().map(|partition| log.offsets(topic, *partition, consistency))).await;
     match offsets.first() {
         Some(Err(error)) if offsets.iter().all(Result::is_err) => Err(error.clone()),
@@ -395,7 +396,7 @@ pub(crate) async fn await_leaders(log: &Log, topic: &Topic) {
     let began = Instant::now();
     let lacks_leader = |partition| {
         let is_opening = matches!(log.partition(&topic.name, partition), Err(LogError::Unavailable(_)));
-        is_opening || matches!(log.leader_and_term(&topic.name, partition), Ok((None, _)))
+        is_opening || log.leadership(&topic.name, partition).is_ok_and(|known| known.leader.is_none())
     };
     while (0..topic.partitions.len() as u32).any(lacks_leader) {
         if began.elapsed() > LEADER_TIMEOUT {

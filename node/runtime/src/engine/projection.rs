@@ -130,7 +130,7 @@ impl Position {
         for (partition, offset) in (0..).zip(stored.offsets.clone()) {
             log.check_offset(source, partition, offset, stored.restore)
                 .map_err(|error| format!("{error}; {REMEDY}"))?;
-            if offset > log.offsets(source, partition, Consistency::Linearizable).await?.1 {
+            if offset > log.offsets(source, partition, Consistency::Linearizable).await?.end {
                 return Err(format!("its position is beyond the end of {source}/{partition}: {REMEDY}").into());
             }
         }

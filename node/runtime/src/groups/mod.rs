@@ -32,7 +32,7 @@ pub(crate) use self::{coordinator::summary, offsets::ResetTo};
 
 use self::call_ids::{OpenCall, SentCalls};
 use corduroy_log::{
-    LeaderSearch, LimitUsage, Log, LogError, NewTopic, check_cursor_name,
+    LeaderSearch, Leadership, LimitUsage, Log, LogError, NewTopic, check_cursor_name,
     world::{RealWorld, World},
 };
 use corduroy_proto::{
@@ -175,7 +175,7 @@ impl<W: World> Groups<W> {
     }
 
     async fn attempt(&self, call: &GroupCall, open: Option<&OpenCall<'_>>) -> Result<GroupAnswer, String> {
-        let (leader, term) = self.log.leader_and_term(TOPIC, 0).map_err(|error| error.to_string())?;
+        let Leadership { leader, term, .. } = self.log.leadership(TOPIC, 0).map_err(|error| error.to_string())?;
         let leader = leader.ok_or_else(|| format!("{TOPIC}/0 has no leader"))?;
         let call =
             GroupCall { id: open.map(|open| open.id(self.log.node(), self.log.boot_epoch(), term)), ..call.clone() };

@@ -4,7 +4,7 @@ use corduroy_log::{Consistency::Linearizable, LogError, Offset, Timestamp, world
 use corduroy_proto::groups::{FenceRequest, group_call::Action};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use openraft_rt::Instant as _;
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 /// Calls to partitions that one operation has in flight.
 const CONCURRENT_CALLS: usize = 64;
@@ -60,7 +60,7 @@ impl<W: World> Groups<W> {
             let cursor = self.log.cursor(&topic, partition, name, Linearizable).await?;
             let offset = match to {
                 ResetTo::Offset(offset) => {
-                    let (start, end) = self.log.offsets(&topic, partition, Linearizable).await?;
+                    let Range { start, end } = self.log.offsets(&topic, partition, Linearizable).await?;
                     offset.max(start).min(end)
                 }
                 ResetTo::Time(time) => self.log.offset_at(&topic, partition, time, Linearizable).await?.offset,

@@ -16,7 +16,7 @@ use corduroy_proto::groups::{Group, GroupAnswer};
 use futures::future::join;
 use openraft_rt::Instant as _;
 use prost::Message as _;
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::atomic::Ordering, time::Duration};
 use tokio::sync::mpsc;
 
 /// Calls that may wait. All that do are handled in one round, and share an append.
@@ -108,7 +108,7 @@ impl<W: World> Groups<W> {
 
 impl<W: World> Running<W> {
     async fn load(partition: Partition<W>, term: Term, record_bytes: u64) -> Result<Self, LogError> {
-        let (mut end, stored_end) = partition.offsets(Consistency::Linearizable).await?;
+        let Range { start: mut end, end: stored_end } = partition.offsets(Consistency::Linearizable).await?;
         let mut latest = BTreeMap::new();
         let mut stored_bytes = 0;
         while end < stored_end {

@@ -465,7 +465,7 @@ fn trimmed_topic_has_all_groups_and_unused_classic_ones_are_deleted() {
         assert_eq!(cluster.stored().await, stored);
         let script = async |groups: Groups<SimWorld>| {
             let log = &groups.log;
-            assert!(log.offsets(TOPIC, 0, Linearizable).await?.0 > 100);
+            assert!(log.offsets(TOPIC, 0, Linearizable).await?.start > 100);
             let time = log.commit_cursor("t1", 0, "classic", 1, 0, "").await?.time;
             for (days, is_kept) in [(6, true), (8, false)] {
                 groups.sweep(Timestamp(time.0 + days * 86_400_000_000)).await?;

@@ -83,7 +83,7 @@ fn missing_replicas(log: &Log) -> u32 {
     let unreachable = log.disconnected_peers();
     let is_missing = |member: &&Member| {
         let is_replaced = matches!(member.state, MemberState::Replaced { .. });
-        is_replaced || unreachable.iter().any(|(node, _)| *node == member.address.id)
+        is_replaced || unreachable.contains_key(&member.address.id)
     };
     // Each member has a replica of `_cluster/0`, too.
     log.members().iter().filter(is_missing).map(|member| member.partitions + 1).sum()

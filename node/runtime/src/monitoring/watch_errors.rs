@@ -97,7 +97,7 @@ impl Watcher {
 
     /// All nodes check their connections. Only the leader of the cluster map reports unreachable nodes.
     fn check_nodes(&mut self, monitor: &Monitor, log: &Log) {
-        let away: BTreeMap<NodeId, String> = log.disconnected_peers().into_iter().collect();
+        let away = log.disconnected_peers();
         let is_reporter = log.partition(CLUSTER_TOPIC, 0).is_ok_and(|map| map.leader_term().is_some());
         let members: Vec<NodeId> = log.nodes().iter().map(|node| node.id).collect();
         // Nodes leave the cluster.

@@ -4,7 +4,7 @@ use crate::security::audit::{AuditRecord, TOPIC, record::hash};
 use crate::security::guard::Guard;
 use bytes::Bytes;
 use corduroy_log::{Consistency, Log, LogError, NewRecord, NewTopic, Offset, Retention, world::World};
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::{
     sync::mpsc,
     time::{interval, sleep},
@@ -91,14 +91,14 @@ impl ChainEnd {
                 Err(error) => return Err(error),
             }
         }
-        let (_, end) = log.offsets(TOPIC, 0, Consistency::Linearizable).await?;
+        let end = log.offsets(TOPIC, 0, Consistency::Linearizable).await?.end;
         let last = ChainEnd { offset: end.saturating_sub(1), previous: String::new() };
         Ok(last.follow(log).await?.0)
     }
 
     /// Reads the kept records from this offset on. Returns the current end, and the value of the first of these records.
     async fn follow<W: World>(&self, log: &Log<W>) -> Result<(Self, Option<Bytes>), LogError> {
-        let (start, current) = log.offsets(TOPIC, 0, Consistency::Linearizable).await?;
+        let Range { start, end: current } = log.offsets(TOPIC, 0, Consistency::Linearizable).await?;
         let mut end =
             if self.offset < start { ChainEnd { offset: start, ..ChainEnd::default() } } else { self.clone() };
         let mut first = None;

@@ -24,7 +24,7 @@ use futures::StreamExt as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
-use std::{collections::VecDeque, pin::pin};
+use std::{collections::VecDeque, ops::Range, pin::pin};
 use tokio::{
     sync::broadcast::Receiver,
     time::{interval, timeout},
@@ -160,7 +160,7 @@ async fn open_stream(
 async fn check_kept(log: &Log, topic: &str, partitions: &[u32], position: &Position) -> Result<(), Problem> {
     for number in partitions {
         if position.since(*number).is_none()
-            && let Ok((start, _)) = log.offsets(topic, *number, Consistency::Stale).await
+            && let Ok(Range { start, .. }) = log.offsets(topic, *number, Consistency::Stale).await
             && position.next(*number) < start
         {
             let partition = format!("{topic}/{number}");

@@ -10,7 +10,7 @@ use crate::{
     },
     security::access::QuotaPermit,
 };
-use corduroy_log::{AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, Partition};
+use corduroy_log::{AppendOptions, CLUSTER_TOPIC, Consistency, Leadership, Log, LogError, Partition};
 use corduroy_proto::v1::{
     self,
     cursor_call::{Action, Commit},
@@ -321,8 +321,8 @@ impl log_server::Log for LogApi {
         let partition =
             self.log()?.partition(&request.topic, request.partition).map_err(|error| self.status(&error))?;
         let bounds = partition.offsets(Consistency::from_wire(request.consistency, request.session_offset)).await;
-        let (start_offset, end_offset) = bounds.map_err(|error| self.status(&error))?;
-        Ok(Response::new(v1::OffsetsResponse { start_offset, end_offset }))
+        let kept = bounds.map_err(|error| self.status(&error))?;
+        Ok(Response::new(v1::OffsetsResponse { start_offset: kept.start, end_offset: kept.end }))
     }
 
     async fn metadata(&self, request: Request<v1::MetadataRequest>) -> Result<Response<v1::MetadataResponse>, Status> {
@@ -341,12 +341,12 @@ impl LogApi {
     /// The partitions of a topic, with their leaders and terms.
     fn routes(&self, log: &Log, name: &str) -> Result<Vec<v1::PartitionMetadata>, Status> {
         let replicas = match name {
-            CLUSTER_TOPIC => log.leader_and_replicas(name, 0).map(|(_, replicas)| vec![replicas]),
+            CLUSTER_TOPIC => log.leadership(name, 0).map(|map| vec![map.replicas]),
             _ => log.find_topic(name).map(|topic| topic.partitions),
         };
         let replicas = replicas.map_err(|error| self.status(&error))?;
         let route = |(partition, replicas)| {
-            let (leader, term) = log.leader_and_term(name, partition).unwrap_or_default();
+            let Leadership { leader, term, .. } = log.leadership(name, partition).unwrap_or_default();
             v1::PartitionMetadata { partition, leader, replicas, term }
         };
         Ok((0..).zip(replicas).map(route).collect())

@@ -458,7 +458,7 @@ impl Call {
     /// The offsets that a partition of a topic keeps.
     pub(crate) async fn offsets(&self, at: ServicePartition<'_>) -> Result<Range<u64>, Problem> {
         let offsets = self.log()?.offsets(at.service, at.partition, self.consistency(at)).await;
-        offsets.map(|(start, end)| start..end).map_err(|error| Problem::of_read(&error, &at.to_string()))
+        offsets.map_err(|error| Problem::of_read(&error, &at.to_string()))
     }
 
     /// The offset up to which a partition has read each partition of its sources.

@@ -186,9 +186,9 @@ async fn describe(call: Call, Path(name): Path<String>) -> Result<Json<Group>, P
             try_join(log.cursor(&topic, partition, name, Linearizable), log.offsets(&topic, partition, Linearizable));
         let (cursor, bounds) = timeout_at(deadline, read).await.ok().and_then(Result::ok).unzip();
         let offset = cursor.flatten().map(|cursor| cursor.offset);
-        let lag = bounds.map(|(start, end)| end.saturating_sub(start.max(offset.unwrap_or(0))));
-        let missed = bounds.map(|(start, _)| offset.map_or(0, |offset| start.saturating_sub(offset)));
-        GroupPartition { topic, partition, member, offset, end: bounds.map(|(_, end)| end), lag, missed }
+        let lag = bounds.as_ref().map(|kept| kept.end.saturating_sub(kept.start.max(offset.unwrap_or(0))));
+        let missed = bounds.as_ref().map(|kept| offset.map_or(0, |offset| kept.start.saturating_sub(offset)));
+        GroupPartition { topic, partition, member, offset, end: bounds.map(|kept| kept.end), lag, missed }
     };
     let partitions: Vec<_> =
         stream::iter(groups.partitions(&group.topics)).map(read).buffered(CONCURRENT_READS).collect().await;
@@ -269,7 +269,7 @@ async fn reset(
     let mut partitions = groups.partitions(&begin_change(&call, &groups, name, topic.clone()).await?);
     match topic {
         Some(topic) => {
-            drop(entrance::check_cursors(&topic).and(groups.log.leader_and_replicas(&topic, partition.unwrap_or(0)))?)
+            drop(entrance::check_cursors(&topic).and(groups.log.leadership(&topic, partition.unwrap_or(0)))?)
         }
         None if partition.is_some() => return Err(Problem::rule("partition", "it needs a topic")),
         None => {}

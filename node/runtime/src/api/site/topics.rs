@@ -13,7 +13,7 @@ use corduroy_client::{PartitionView, TopicInfo};
 use corduroy_log::{LogError, NewTopic, Retention, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 pub(super) fn routes(connection: AdminConnection) -> Routes {
     let list = get(list)
@@ -164,8 +164,8 @@ async fn partitions(call: Call, Path(topic): Path<String>) -> Result<Json<Vec<Pa
     let offsets =
         entrance::offsets_of_each(log, topic, &Vec::from_iter(0..count), call.consistency_without_session()).await?;
 
-    let row = |(partition, offsets): (u32, Result<(u64, u64), LogError>)| {
-        let (start, end) = offsets.as_ref().ok().copied().unzip();
+    let row = |(partition, offsets): (u32, Result<Range<u64>, LogError>)| {
+        let (start, end) = offsets.as_ref().ok().map(|kept| (kept.start, kept.end)).unzip();
         PartitionOffsets { partition, start, end, error: offsets.err().map(|error| error.to_string()) }
     };
     Ok(Json(Vec::from_iter((0..).zip(offsets).map(row))))

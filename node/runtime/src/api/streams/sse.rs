@@ -24,7 +24,7 @@ use futures::{StreamExt as _, future, stream};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, ops::Range, time::Duration};
 
 /// Interval of keep-alive comments while there are no events.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -206,12 +206,12 @@ pub async fn check_not_past_end(
 ) -> Result<(), Problem> {
     let check = |partition: u32| async move {
         let next = position.next(partition);
-        if next == 0 || log.offsets(topic, partition, Consistency::Stale).await.is_ok_and(|(_, end)| next <= end) {
+        if next == 0 || log.offsets(topic, partition, Consistency::Stale).await.is_ok_and(|kept| next <= kept.end) {
             return Ok(());
         }
         // Perhaps this replica only lags. Without a majority that is unknown, and the client waits.
         match log.offsets(topic, partition, Consistency::Linearizable).await {
-            Ok((_, end)) if next > end => {
+            Ok(Range { end, .. }) if next > end => {
                 let why = format!("offset {next} is past the end of {topic}/{partition}, which is {end}");
                 Err(Problem::rule(field, why))
             }
@@ -229,7 +229,7 @@ pub async fn ends(log: &Log, topic: &str, partitions: &[u32]) -> Result<Position
     let mut position = Position::default();
     for (partition, offsets) in partitions.iter().zip(offsets.map_err(|error| of_topic(topic, &error))?) {
         match offsets {
-            Ok((_, end)) => position.start_at(*partition, end),
+            Ok(Range { end, .. }) => position.start_at(*partition, end),
             Err(_) => position.start_since(*partition, now),
         }
     }

@@ -24,7 +24,7 @@ use crate::{
     service::{Decoder, Job},
 };
 use corduroy_log::{
-    CallError as NodeCallError, LeaderSearch, Log, LogError, NodeId,
+    CallError as NodeCallError, LeaderSearch, Leadership, Log, LogError, NodeId,
     world::{RealWorld, World},
 };
 use corduroy_proto::runtime::{self as pb, service_answer::Outcome, service_call};
@@ -81,7 +81,7 @@ impl<W: World> Services<W> {
         self.log().is_ok_and(|log| {
             !log.is_service_topic(service)
                 && !log.has_service(service)
-                && matches!(log.leader_and_replicas(service, 0), Ok(_) | Err(LogError::UnknownTopic(_)))
+                && matches!(log.leadership(service, 0), Ok(_) | Err(LogError::UnknownTopic(_)))
         })
     }
 
@@ -126,10 +126,10 @@ impl<W: World> Services<W> {
         needs_leader: bool,
     ) -> Result<Option<NodeId>, LogError> {
         let log = self.log()?;
-        let (leader, replicas) = log.leader_and_replicas(service, partition)?;
+        let Leadership { leader, replicas, .. } = log.leadership(service, partition)?;
         let reaches_majority = || {
             let away = log.disconnected_peers();
-            let reached = replicas.iter().filter(|replica| away.iter().all(|(node, _)| node != *replica));
+            let reached = replicas.iter().filter(|replica| !away.contains_key(replica));
             reached.count() > replicas.len() / 2
         };
         Ok(match waited < QUORUM_TIMEOUT || (needs_leader && reaches_majority()) {

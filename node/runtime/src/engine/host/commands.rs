@@ -19,11 +19,8 @@ impl<W: World> ServiceHost<W> {
     pub(crate) async fn execute_command(&self, partition: u32, call: pb::CommandCall) -> pb::ServiceAnswer {
         let service = self.name();
         let not_leader = || {
-            let leader = self
-                .log
-                .get()
-                .and_then(|log| log.leader_and_replicas(service, partition).ok())
-                .and_then(|found| found.0);
+            let leader =
+                self.log.get().and_then(|log| log.leadership(service, partition).ok()).and_then(|known| known.leader);
             let leader = leader.filter(|leader| self.log.get().is_none_or(|log| log.node() != *leader));
             pb::ServiceAnswer { outcome: Some(Outcome::NotLeader(leader.unwrap_or_default())) }
         };

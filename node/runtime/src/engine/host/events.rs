@@ -2,6 +2,7 @@
 use super::response_size::MAX_BYTES;
 use corduroy_log::{Consistency, LogError, Partition, batch::Batch, world::World};
 use corduroy_proto::runtime as pb;
+use std::ops::Range;
 
 /// Maximum number of events in a response.
 const MAX_EVENTS: usize = 10_000;
@@ -18,7 +19,7 @@ pub(crate) async fn read_at<W: World>(
     offsets: &[u64],
     consistency: Consistency,
 ) -> Result<pb::QueryAnswer, LogError> {
-    let (start, end) = partition.offsets(consistency).await?;
+    let Range { start, end } = partition.offsets(consistency).await?;
     let mut answer = pb::QueryAnswer { end, time: partition.log_time().0, ..pb::QueryAnswer::default() };
     let mut wanted = offsets.iter().copied().filter(|offset| (start..end).contains(offset)).take(MAX_EVENTS).peekable();
     let (mut read, mut bytes) = (0, 0);
@@ -49,7 +50,7 @@ pub(crate) async fn read_batches<W: World>(
     pb::BatchesCall { from, bytes }: pb::BatchesCall,
     consistency: Consistency,
 ) -> Result<pb::QueryAnswer, LogError> {
-    let (start_offset, end) = partition.offsets(consistency).await?;
+    let Range { start: start_offset, end } = partition.offsets(consistency).await?;
     let indexes = partition.applied_indexes();
     let found = partition.command_batches(from.max(indexes.start), u64::from(bytes).clamp(1, MAX_BYTES as u64)).await?;
     let stored =

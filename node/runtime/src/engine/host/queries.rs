@@ -38,7 +38,7 @@ impl<W: World> ServiceHost<W> {
 
         // The cluster map lists only complete replicas. One that has returned to this node may still count itself among
         // the voters, although its state is from before it left.
-        let (_, replicas) = log.leader_and_replicas(self.name(), partition)?;
+        let replicas = log.leadership(self.name(), partition)?.replicas;
         if !replicas.contains(&log.node()) {
             return Err(LogError::NotHosted { asked: log.node(), partition: here.name(), replicas });
         }

@@ -95,7 +95,7 @@ impl Drop for OpenReplica {
 
 /// Sends an objection to the leader of a partition.
 async fn object<W: World>(log: Log<W>, service: &str, partition: u32, objection: pb::Objection) {
-    let leader = log.leader_and_replicas(service, partition).ok().and_then(|(leader, _)| leader);
+    let leader = log.leadership(service, partition).ok().and_then(|known| known.leader);
     let Some(leader) = leader.filter(|leader| *leader != log.node()) else { return };
     tracing::warn!(service, partition, "a leader with another build had another state; this replica keeps its own");
     let what = Some(pb::service_call::What::Objection(objection));

@@ -66,8 +66,8 @@ impl ErrorGroups {
             return Ok(());
         }
         let end = match log.offsets(TOPIC, 0, Consistency::Linearizable).await {
-            Ok((_, end)) => end,
-            Err(_) => log.offsets(TOPIC, 0, Consistency::Stale).await?.1,
+            Ok(kept) => kept.end,
+            Err(_) => log.offsets(TOPIC, 0, Consistency::Stale).await?.end,
         };
         let mut subscription = log.subscribe(TOPIC, 0, self.next)?;
         while self.next < end {

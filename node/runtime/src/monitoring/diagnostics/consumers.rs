@@ -131,7 +131,7 @@ async fn with_bounds(log: &Log, positions: Vec<ConsumerPosition>) -> Vec<Unread>
     let ask = |(topic, number): (String, u32)| async move {
         let id = PartitionId::new(log.topic(&topic)?.id, number);
         let bounds = timeout(TIME_LIMIT, log.offsets(&topic, number, Consistency::Stale)).await;
-        Some(((topic, number), (id, bounds.ok().and_then(Result::ok))))
+        Some(((topic, number), (id, bounds.ok().and_then(Result::ok).map(|kept| (kept.start, kept.end)))))
     };
     let sources: HashSet<_> = positions.iter().map(source_of).collect();
     let known: HashMap<_, _> = join_all(sources.into_iter().map(ask)).await.into_iter().flatten().collect();

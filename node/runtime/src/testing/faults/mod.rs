@@ -271,8 +271,8 @@ impl Fault {
     /// The other nodes. Those with a replica of the partition are first, in an order drawn from the seed.
     fn other_nodes(&self, run: &impl FaultTarget, leader: NodeId) -> Vec<NodeId> {
         let log = run.cluster().logs().log(leader);
-        let placed = log.and_then(|log| log.leader_and_replicas(self.topic, self.partition).ok());
-        let replicas = placed.map(|(_, replicas)| replicas).unwrap_or_default();
+        let placed = log.and_then(|log| log.leadership(self.topic, self.partition).ok());
+        let replicas = placed.map(|known| known.replicas).unwrap_or_default();
 
         let mut others = run.nodes();
         others.retain(|node| *node != leader);

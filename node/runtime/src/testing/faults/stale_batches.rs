@@ -9,6 +9,7 @@ use corduroy_log::{
     testing::{Probe, SimWorld, command_batch_in},
 };
 use futures::StreamExt as _;
+use std::ops::Range;
 
 /// Number of offsets before the end in which batches are searched.
 const LOOKBACK: u64 = 400;
@@ -55,7 +56,7 @@ type Outcome = (CommandBatch, Result<WriteOutcome, LogError>);
 
 async fn on_leader(log: &Log<SimWorld>, topic: &str, partition: u32) -> Result<Vec<Outcome>, LogError> {
     let partition = log.partition(topic, partition)?;
-    let (start, end) = partition.offsets(corduroy_log::Consistency::Stale).await?;
+    let Range { start, end } = partition.offsets(corduroy_log::Consistency::Stale).await?;
     let mut decided = Vec::new();
     let mut at = end.saturating_sub(LOOKBACK).max(start);
     let mut batches = partition.subscribe_batches(at, 1 << 20);

@@ -25,6 +25,7 @@ use futures::{
 use std::{
     cell::RefCell,
     collections::BTreeSet,
+    ops::Range,
     panic::AssertUnwindSafe,
     sync::{Arc, Mutex},
     time::Duration,
@@ -258,13 +259,13 @@ impl Run<'_> {
                 log.offsets(&name, 0, Consistency::Linearizable).await
             });
             match (attempt.await, offset) {
-                (Ok(Ok((_, end))), None) => {
+                (Ok(Ok(Range { end, .. })), None) => {
                     let [key, value] =
                         [record.key.as_deref().unwrap_or_default(), &record.value].map(String::from_utf8_lossy);
                     lock(self.history).note(&format!("{topic}/{key}"), &format!("record {end}: {value}"));
                     offset = Some(end);
                 }
-                (Ok(Ok((_, end))), Some(offset)) if end > offset => return,
+                (Ok(Ok(Range { end, .. })), Some(offset)) if end > offset => return,
                 _ => self.sim.sleep(20 * MS).await,
             }
         }
