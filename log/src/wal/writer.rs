@@ -197,9 +197,11 @@ impl<W: World> Writer<W> {
                 )));
             }
         }
+
         self.shared.supply.end();
         self.shared.wake_cleaner.notify_one();
-        // Release the lock only after they have ended, too.
+
+        // The supplier and the cleaner use the directory, so its lock must outlast them.
         for helper in helpers {
             let _ = helper.await;
         }
@@ -215,11 +217,13 @@ impl<W: World> Writer<W> {
             for op in ops.drain(..) {
                 self.pending.add(op);
             }
+
             self.pending.take(self.commit_bytes, &mut self.batch, &mut self.waiting);
             if self.pending.is_empty() && (!self.batch.is_empty() || taken == TakeResult::Last) {
                 self.batch.extend(self.pending.take_deferred());
             }
             self.commit().await?;
+
             if self.pending.rotate.take() == Some(self.tail.at.segment) {
                 self.disk_timer.start();
                 let wanted = self.shared.supply.early_segment_bytes();
@@ -231,6 +235,7 @@ impl<W: World> Writer<W> {
                 self.mark().await?;
                 self.pending.marks.drain(..).for_each(|done| done(Ok(())));
             }
+
             if self.pending.is_empty() {
                 if taken == TakeResult::Last {
                     return Ok(self.mark().await?);
@@ -245,21 +250,26 @@ impl<W: World> Writer<W> {
         if !self.batch.is_empty() {
             let len = BATCH_HEADER_LEN + self.batch.iter().map(Frame::len).sum::<u64>();
             self.disk_timer.start();
+
             let footer = self.footer_len();
             // If the segment is too small for its footer, it grows when it is sealed.
             let end = self.capacity - footer.min(self.capacity / 4);
             if self.state != SegmentState::Open || self.tail.at.offset + len > end {
                 self.rotate(len + footer, None).await?;
             }
+
             let segment = self.tail.at.segment;
             let offsets = self.write_batch().await?;
             self.disk_timer.stop();
+            assert_eq!(self.tail.durable.at, self.tail.at, "callbacks must wait until all that was written is synced");
+
             self.publish_room();
             self.apply(segment, &offsets);
             if self.shared.hot.is_exceeded() {
                 self.evict_largest();
             }
         }
+
         for done in self.waiting.drain(..) {
             done(Ok(()));
         }
@@ -271,12 +281,15 @@ impl<W: World> Writer<W> {
         let at = self.tail.at.offset;
         let encoded = EncodedBatch::new(&self.batch, &mut self.tail);
         self.file.write_all_at(at, &encoded.pieces())?;
+
         let began = W::now();
         self.file.sync_data().await?;
         let took = began.elapsed();
+
         *self.idle.unmarked.lock().expect("nothing panics while it holds the time") =
             (!self.batch.is_empty()).then(|| began + took);
         self.tail.durable = Mark { at: self.tail.at, sequence: self.tail.sequence - 1 };
+
         if let Some(timer) = self.shared.sync_timer.get() {
             timer.record(took);
         }
@@ -299,6 +312,8 @@ impl<W: World> Writer<W> {
 
     /// Applies the durable batch in memory, before its callbacks are called.
     fn apply(&mut self, segment: u64, offsets: &[u64]) {
+        assert_eq!(self.batch.len(), offsets.len(), "each frame of the batch must have been written");
+
         let mut frames = self.batch.drain(..).zip(offsets).peekable();
         while let Some((frame, _)) = frames.peek() {
             let Some(core) = frame.core.clone() else {
@@ -307,6 +322,7 @@ impl<W: World> Writer<W> {
                 }
                 continue;
             };
+
             // Lock once for consecutive frames of one partition, as an append makes them.
             let mut state = core.lock();
             while let Some((frame, offset)) =
@@ -345,12 +361,18 @@ impl<W: World> Writer<W> {
         if mem::take(&mut self.pending.alarm) {
             self.idle.alarm = false;
         }
-        let (Some(left), false) = (time_to_mark::<W>(&self.idle.unmarked), self.idle.alarm) else { return Ok(()) };
+        if self.idle.alarm {
+            return Ok(());
+        }
+
+        let Some(left) = time_to_mark::<W>(&self.idle.unmarked) else { return Ok(()) };
         if left.is_zero() {
             return self.mark().await;
         }
+
         self.idle.alarm = true;
-        let (shared, unmarked) = (self.shared.clone(), self.idle.unmarked.clone());
+        let shared = self.shared.clone();
+        let unmarked = self.idle.unmarked.clone();
         // Run the timer in a task, because the writer's thread may outlive the runtime.
         drop(W::spawn(async move {
             while let Some(left) = time_to_mark::<W>(&unmarked)

@@ -162,9 +162,11 @@ impl<W: World> Partition<W> {
         for record in &mut records {
             record.key.get_or_insert_with(|| key.clone());
         }
+
         if let Some(other) = records.iter().position(|record| record.key.as_ref() != Some(&key)) {
             return Err(LogError::Invalid(format!("record {other} has another key than the append")));
         }
+
         let options = AppendOptions { expect: Some(Expect::LastOfKey(expected)), ..Default::default() };
         self.append_with(&records, &options).await
     }
@@ -223,8 +225,10 @@ impl<W: World> Partition<W> {
         let conditions = core.conditions(records, options)?;
         let bytes = u32::try_from(records.iter().map(NewRecord::size).sum::<u64>()).unwrap_or(u32::MAX);
         let records = EncodedRecords::encode(records, conditions, &core.host.limits)?;
-        // Includes the size of the job itself, so that this also limits the length of the queue.
+
+        // The size of the job itself counts, too, so that the budget also limits the length of the queue.
         let admitted = core.appends.admit(|| core.name(), records.size() + size_of::<AppendJob>())?;
+
         let (reply, answer) = oneshot::channel();
         let count = records.records();
         let job = AppendJob {
@@ -293,6 +297,7 @@ impl<W: World> Core<W> {
                 "invalid sequence number {sequence}: those that wrap are below 2^31"
             )));
         }
+
         let mut conditions = Conditions { producer: options.producer, ..Conditions::default() };
         match options.expect {
             None => {}
@@ -301,6 +306,7 @@ impl<W: World> Core<W> {
                 conditions.key = Some(KeyExpectation { key: self.only_key(records)?, last });
             }
         }
+
         if self.applied.options().key_index {
             check_key_placement(&self.topic, records, self.id.partition(), self.applied.options().partitions)?;
             self.check_key_limit(records, &self.host.limits)?;
@@ -316,6 +322,7 @@ impl<W: World> Core<W> {
                 "topic {topic:?} has no key index. To append by key, create the topic with a key index"
             )));
         }
+
         let key = records.first().and_then(|record| record.key.as_ref());
         let key = key.ok_or_else(|| LogError::Invalid("record 0 has no key, but the append expects one".into()))?;
         match records.iter().position(|record| record.key.as_ref() != Some(key)) {

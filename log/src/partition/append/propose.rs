@@ -40,6 +40,7 @@ pub(in crate::partition) fn start<W: World>(core: &Arc<Core<W>>, queues: QueueRe
         last_time: Timestamp::default(),
         taken: VecDeque::new(),
     };
+
     drop(W::spawn(proposer.run(queues, sender)));
     drop(W::spawn(settle(Arc::downgrade(core), sequencer, in_flight)));
 }
@@ -84,9 +85,11 @@ impl<W: World> Proposer<W> {
                 queues.next::<W>().await
             };
             is_cursors_turn = matches!(next, Work::Append(_));
-            // While this waits for a slot in the pipeline, the queue fills. That is what makes batches grow under load.
+
+            // While the proposer waits for a slot in the pipeline, the queue fills. That makes batches grow under load.
             let Ok(slot) = in_flight.reserve().await else { return };
             let Some(core) = self.core.upgrade() else { return };
+
             let proposed = match next {
                 Work::Append(first) => self.append(&core, first, &mut queues.appends).await,
                 Work::Cursors(first) => self.change_cursors(&core, first, &mut queues.cursors).await,
@@ -112,6 +115,7 @@ impl<W: World> Proposer<W> {
                 return None;
             }
         };
+
         self.advance_time(core);
         match self.classify(core, term, &first) {
             Admission::Next => {}
@@ -125,9 +129,11 @@ impl<W: World> Proposer<W> {
                 return None;
             }
         }
+
         let mut jobs = self.take_batch(first, queue, core.host.limits.batch_bytes as usize);
         self.note_proposed(&jobs);
         core.host.vitals.telemetry.queue.record(core.opened.elapsed().saturating_sub(jobs[0].queued_at));
+
         let records = jobs.iter_mut().map(|job| std::mem::take(&mut job.records));
         let batch: Batch = batch::seal(records, self.last_time);
         match self.propose(core, term, batch).await {
@@ -246,6 +252,7 @@ impl<W: World> Proposer<W> {
                 }
             }
         }
+
         let rejection = core.known_rejection(&job.conditions);
         match rejection {
             // A newer leader may have trimmed the key's last record.
@@ -273,6 +280,7 @@ impl<W: World> Proposer<W> {
         let mut size = first.conditions.header_len() + first.records.size();
         let mut next_conditions = first.records.next_conditions();
         let mut jobs = vec![first];
+
         while let Some(wanted) = next_conditions
             && size < BATCH_TARGET
         {
@@ -281,6 +289,7 @@ impl<W: World> Proposer<W> {
                 self.taken.push_front(job);
                 break;
             }
+
             size += job.records.size();
             next_conditions = job.records.next_conditions();
             jobs.push(job);
@@ -304,9 +313,12 @@ async fn answer_if_leader<W: World>(core: Arc<Core<W>>, term: Term, answers: Vec
 }
 
 async fn confirm_in_time<W: World>(core: &Core<W>, term: Term) -> Result<(), LogError> {
-    let too_late =
-        || LogError::Unavailable(format!("{}: no majority confirmed that this node is the leader", core.name()));
-    W::timeout(core.host.timing.read_timeout, core.confirm_leadership(term)).await.unwrap_or_else(|_| Err(too_late()))
+    match W::timeout(core.host.timing.read_timeout, core.confirm_leadership(term)).await {
+        Ok(confirmed) => confirmed,
+        Err(_) => {
+            Err(LogError::Unavailable(format!("{}: no majority confirmed that this node is the leader", core.name())))
+        }
+    }
 }
 
 impl QueueReceivers {
@@ -327,6 +339,7 @@ async fn await_term_start<W: World>(core: &Core<W>) -> Result<Term, LogError> {
     let term = core.raft.as_leader().map_err(|elsewhere| core.not_leader(elsewhere.leader_id))?.term();
     core.wake_for_write().await;
     core.check_running()?;
+
     let started = core.applied.wait(|applied| applied.term() >= term);
     match W::timeout(core.answer_limit(), started).await {
         Ok(()) => Ok(term),
@@ -343,6 +356,7 @@ impl<W: World> Core<W> {
         if conditions.end.is_some_and(|expected| expected < end || expected == u64::MAX) {
             return Some(Rejection::End { actual: end });
         }
+
         let expected = conditions.key?;
         let actual = self.applied.last_of_key(&expected.key);
         (actual > expected.last).then_some(Rejection::Key { actual })

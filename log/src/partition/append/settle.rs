@@ -53,6 +53,7 @@ pub(super) fn refuse(jobs: Vec<AppendJob>, error: &LogError) {
     }
 }
 
+/// Answers the jobs of each batch in the order of their proposals, until the partition is dropped.
 pub(super) async fn settle<W: World>(
     core: Weak<Core<W>>,
     sequencer: Arc<Mutex<Sequencer>>,
@@ -64,6 +65,7 @@ pub(super) async fn settle<W: World>(
             Some(outcome) => Some(await_outcome(&core, term, outcome).await),
             None => None,
         };
+
         match (jobs, outcome) {
             (Jobs::Appends(jobs), Some(outcome)) => {
                 update_sequencer(&sequencer, term, &jobs, &outcome);
@@ -99,6 +101,7 @@ impl<W: World> Core<W> {
             Ok(applied) => applied,
             Err(error) => return refuse(jobs, &error),
         };
+
         match verdict {
             Verdict::Accepted => {
                 let partition = self.id.partition();
@@ -115,7 +118,7 @@ impl<W: World> Core<W> {
             Verdict::Rejected(Rejection::Duplicate { .. }) => {
                 jobs.into_iter().for_each(|job| self.answer_duplicate(job));
             }
-            // Repeated appends were joined with new ones, while their first attempt had timed out but could still be committed.
+            // The batch has joined repeated appends with new ones: their first attempts had timed out, and were committed later.
             Verdict::Rejected(Rejection::Sequence { expected })
                 if jobs[0].conditions.producer.is_some_and(|stamp| stamp.distance_from(expected) < 0) =>
             {
@@ -158,8 +161,8 @@ impl<W: World> Core<W> {
         };
         let (id, batch) = self.entry_at(first_offset)?;
 
-        // A producer uses its numbers twice if it restarts in the same epoch, or if a restore brings back an earlier life of it.
-        // An append that was proposed has given up its records, but it was the next one then.
+        // Compare the records, because a producer uses its numbers twice if it restarts in the same epoch, or after a restore.
+        // A job that was proposed has no records left. It needs no comparison: its numbers were unused when it was proposed.
         if records.records() > 0 {
             let records = seal([records], now).new_records().map_err(|error| LogError::Invalid(error.to_string()))?;
             if !self.has_records(first_offset, &records)? {
@@ -228,6 +231,7 @@ pub(in crate::partition) async fn await_outcome<W: World>(
         let hopeless = core.stall_reason().or_else(|| core.is_cut_off(term).then(cut_off));
         let time_limit = if hopeless.is_some() { Duration::ZERO } else { LEADERSHIP_CHECK };
         let time_limit = W::sleep(time_limit);
+
         match W::select2(&mut outcome, std::pin::pin!(time_limit)).await {
             Select2::First(Ok(Ok(response))) => return Ok(response),
             Select2::First(Ok(Err(ClientWriteError::ForwardToLeader(elsewhere)))) => {
@@ -247,6 +251,7 @@ pub(in crate::partition) async fn await_outcome<W: World>(
                 None => deposed = core.raft.as_leader().map_or(true, |leader| leader.term() != term),
             },
         }
+
         if start.elapsed() > core.host.timing.append_timeout {
             return Err(LogError::UnknownOutcome(format!("{}: not committed in time", core.name())));
         }

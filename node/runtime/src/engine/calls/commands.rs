@@ -151,12 +151,14 @@ impl<W: World> Services<W> {
             let value = Refusal::malformed(why);
             CommandError::Refused(CommandAnswer { value, positions: Vec::new(), replayed: false })
         })?);
+
         let fingerprint = match options.fingerprint {
             0 => xxh3_64(&command),
             given => given,
         };
         let answered =
             self.send(S::NAME, partition, key, command_call::What::Command(command), fingerprint, options).await?;
+
         let value = S::Reply::from_answer(&answered.value).map_err(|why| {
             CommandError::Unknown(format!(
                 "the command was executed, but its reply does not fit the contract of {}: {why}",
@@ -213,6 +215,7 @@ impl<W: World> Services<W> {
     ) -> Result<CommandAnswer<Bytes>, CommandError> {
         let began = W::now();
         let answer = self.send_to_leader(service, partition, key, what, fingerprint, options).await;
+
         let outcome = match &answer {
             Ok(_) => "ok",
             Err(CommandError::Refused(_)) => "refused",
@@ -254,13 +257,14 @@ impl<W: World> Services<W> {
             trace: TraceContext::current().map(TraceContext::to_stored).unwrap_or_default(),
         };
         let call = pb::CommandCall { cause: Some(cause), what: Some(what), time_limit: 0 };
-        let now = W::now;
-        let began = now();
+
+        let began = W::now();
         let mut full = None;
         let mut why = String::from("no node has answered as the leader");
         // Since when no node has accepted the command.
         let mut unaccepted = began;
         let mut search = LeaderSearch::new(None);
+
         // The error if no attempt was executed.
         let failure = loop {
             let left = options.timeout.saturating_sub(began.elapsed());
@@ -282,8 +286,9 @@ impl<W: World> Services<W> {
                 Err(LogError::UnknownTopic(topic)) => break self.missing_service(&topic),
                 Err(error) => break CommandError::NoQuorum(error.to_string()),
             };
+
             let call = pb::CommandCall { time_limit: left.as_micros() as u64, ..call.clone() };
-            let asked = now();
+            let asked = W::now();
             let mut hint = None;
             match self.call_node(node, service, partition, service_call::What::Command(call), left).await {
                 Outcome::Answered(pb::Answered { answer: Some(answer), replayed }) => {
@@ -315,27 +320,29 @@ impl<W: World> Services<W> {
                     break CommandError::Quota(why, Duration::from_micros(after));
                 }
                 Outcome::NotLeader(0) => why = format!("node {node} is not the leader"),
-                // The leader's own answer says more.
+                // Keep `why`: an earlier answer of the leader names a cause, and a redirection does not.
                 Outcome::NotLeader(leader) => hint = Some(leader),
                 Outcome::Unavailable(reason) => {
                     why = reason;
                     // The node led the partition until now, so there may soon be another leader.
                     if asked.elapsed() >= QUORUM_TIMEOUT {
-                        unaccepted = now();
+                        unaccepted = W::now();
                     }
                 }
                 // The partition may move to replicas that have free space.
                 Outcome::Full(reason) => full = Some(reason),
                 Outcome::Unknown(reason) => {
                     search.set_doubt(reason);
-                    unaccepted = now();
+                    unaccepted = W::now();
                 }
                 Outcome::Answered(_) | Outcome::Query(_) => {
                     search.set_doubt(format!("unexpected answer from node {node}"));
                 }
             }
+
             W::sleep(search.failed(hint).min(left)).await;
         };
+
         // An attempt without an answer may have been executed, or may be executed later.
         Err(match search.doubt() {
             Some(why) => CommandError::Unknown(with_partition(service, partition, why.to_owned())),

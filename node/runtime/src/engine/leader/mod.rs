@@ -224,8 +224,22 @@ async fn lead_term<W: World>(
     reason
 }
 
-/// A written batch: its first offset according to the leader state, its commands, and its outcome.
-type BatchResult = (u64, Vec<CommandId>, Result<WriteOutcome, LogError>);
+/// What has become of a written batch.
+struct BatchResult {
+    /// Its first offset according to the leader state.
+    expected_base: u64,
+    commands: Vec<CommandId>,
+    outcome: Result<WriteOutcome, LogError>,
+}
+
+/// A command that waits to be executed.
+struct QueuedCommand<W: World> {
+    call: pb::CommandCall,
+    waiter: Waiter,
+    /// Its place in the queue.
+    permit: OwnedSemaphorePermit,
+    since: InstantOf<W>,
+}
 
 /// Written batches without an outcome, the oldest first. `FuturesOrdered` would wake its task again after each poll, and
 /// with it another thread.
@@ -274,8 +288,7 @@ struct Leader<'a, W: World> {
     has_set_schedules: bool,
     copy: CopyProgress,
     sources: Sources<W>,
-    /// Each with the time at which it was queued.
-    commands: VecDeque<(pb::CommandCall, Waiter, OwnedSemaphorePermit, InstantOf<W>)>,
+    commands: VecDeque<QueuedCommand<W>>,
     queue_timer: Arc<Timer>,
     in_flight: InFlight,
     /// Set while the disks are full, or no majority takes entries. Commands are refused then.
@@ -350,13 +363,13 @@ impl<W: World> Leader<'_, W> {
 
         let not_written = Outcome::Unavailable(reason.0.clone());
         self.replica.refuse(executor.draft_commands(), &not_written);
-        for (_, waiter, ..) in self.commands {
+        for QueuedCommand { waiter, .. } in self.commands {
             refuse(waiter, not_written.clone());
         }
         drop((self.reporter, self.timers, self.sources));
 
         while !self.in_flight.is_empty() {
-            let (_, commands, outcome) = next_result(&mut self.in_flight).await;
+            let BatchResult { commands, outcome, .. } = next_result(&mut self.in_flight).await;
             if let Some(answer) = failure_answer(&outcome) {
                 self.replica.refuse(&commands, &answer);
             }
@@ -426,7 +439,7 @@ impl<W: World> Leader<'_, W> {
     fn enqueue(&mut self, message: LeaderMessage) {
         match message {
             LeaderMessage::Command { call, waiter, permit } => {
-                self.commands.push_back((call, waiter, permit, W::now()))
+                self.commands.push_back(QueuedCommand { call, waiter, permit, since: W::now() })
             }
             LeaderMessage::Events(events) => self.sources.push(events),
             LeaderMessage::Effect(attempt) => self.effects.ended.push_back(attempt),
@@ -537,11 +550,12 @@ impl<W: World> Leader<'_, W> {
         if !self.is_paused && self.fill_from_log(executor, now) == StepResult::Poison {
             return StepResult::Poison;
         }
-        if let Some((.., queued)) = self.commands.front().filter(|_| !executor.is_full()) {
-            self.queue_timer.record(queued.elapsed());
+
+        if let Some(oldest) = self.commands.front().filter(|_| !executor.is_full()) {
+            self.queue_timer.record(oldest.since.elapsed());
         }
         while !executor.is_full() {
-            let Some((call, waiter, permit, _)) = self.commands.pop_front() else { break };
+            let Some(QueuedCommand { call, waiter, permit, .. }) = self.commands.pop_front() else { break };
             drop(permit);
             if self.execute_command(executor, call, waiter, now) == StepResult::Poison {
                 return StepResult::Poison;
@@ -563,6 +577,7 @@ impl<W: World> Leader<'_, W> {
                 None => break,
             }
         }
+
         if self.effects.fill(executor) == StepResult::Poison || self.sources.fill(executor) == StepResult::Poison {
             return StepResult::Poison;
         }
@@ -661,10 +676,13 @@ impl<W: World> Leader<'_, W> {
             false => executor.seal(self.sources.take_ranges()),
             true => executor.seal(BTreeMap::new()),
         };
-        let base = executor.state().end().strict_sub(batch.events.len() as u64);
+        let expected_base = executor.state().end().strict_sub(batch.events.len() as u64);
+
         match self.writer.write(batch).await {
             Ok(outcome) => {
-                self.in_flight.push_back(maybe_done(async move { (base, commands, outcome.await) }.boxed()));
+                self.in_flight.push_back(maybe_done(
+                    async move { BatchResult { expected_base, commands, outcome: outcome.await } }.boxed(),
+                ));
                 Ok(())
             }
             Err(error) => {
@@ -679,17 +697,18 @@ impl<W: World> Leader<'_, W> {
     }
 
     fn handle_result(&mut self, executor: &mut Executor, result: BatchResult) -> Result<(), TermEnd> {
-        let (expected, commands, outcome) = result;
+        let BatchResult { expected_base, commands, outcome } = result;
         if let Some(answer) = failure_answer(&outcome) {
             self.replica.refuse(&commands, &answer);
         }
+
         match outcome {
-            Ok(WriteOutcome::Accepted { base, .. }) if base == expected => {
+            Ok(WriteOutcome::Accepted { base, .. }) if base == expected_base => {
                 executor.remove_applied(&commands);
                 Ok(())
             }
             Ok(WriteOutcome::Accepted { base, .. }) => Err(TermEnd(format!(
-                "events begin at offset {base} instead of {expected}: another writer has appended records"
+                "events begin at offset {base} instead of {expected_base}: another writer has appended records"
             ))),
             Ok(WriteOutcome::Rejected(why)) => Err(TermEnd(why)),
             Err(error) => Err(TermEnd(error.to_string())),
@@ -702,6 +721,7 @@ impl<W: World> Leader<'_, W> {
         if !self.may_write() || self.is_paused || self.is_held {
             return wake;
         }
+
         if let Some(left) = self.sources.cursors_due_in() {
             wake = wake.min(left);
         }
