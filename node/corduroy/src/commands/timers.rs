@@ -8,7 +8,7 @@ use crate::{
 /// List the timers of the services, the earliest first.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "JSON: [{\"id\",\"service\",\"key\",\"name\",\"due\",\"command\",\"data\",\"error\"}]. command and data are the name and the fields of what the timer sends, or of an effect that has no result yet. error is that of its last attempt."
+    after_help = "JSON: [{\"id\",\"service\",\"key\",\"name\",\"due\",\"command\",\"data\",\"error\"}]. For a timer, `command` is the name of the command that it sends, and `data` has its fields. For an effect without a result, they describe the effect, and `error` says why its last attempt has failed."
 )]
 pub(super) struct Args {
     /// Only timers of this service.

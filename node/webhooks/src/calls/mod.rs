@@ -74,7 +74,7 @@ pub(crate) fn add(node: Builder, config: WebhookConfig) -> Builder {
     let [reads, calls] = [shared.clone(), shared.clone()];
     node.effect(async move |job| reads.get().ok_or(NO_NODE)?.read::<RealWorld>(job).await)
         .effect(async move |job| calls.get().ok_or(NO_NODE)?.call::<RealWorld>(job).await)
-        // Here their metrics become those of the node.
+        // Create the functions in a task of the node: metrics that are registered there belong to that node.
         .background_task(move |node| {
             shared.get_or_init(|| functions(node.services(), config));
             std::future::pending()
