@@ -61,6 +61,24 @@ impl<W: World> Log<W> {
     ///
     /// # Errors
     /// As [`Log::append_to`]. If the partition has another end: [`LogError::OffsetMismatch`].
+    ///
+    /// # Example
+    /// ```
+    /// # use corduroy_log::{Consistency, LogError, NewRecord, NewTopic, testing::{Sim, SimCluster}};
+    /// # let sim = Sim::seed(7);
+    /// # sim.run(async {
+    /// # let cluster = SimCluster::new(&sim, 1);
+    /// # cluster.start().await;
+    /// # cluster.create_topic(NewTopic::new("order", 1)).await.unwrap();
+    /// # cluster.on(1, async |log| {
+    /// let end = log.offsets("order", 0, Consistency::Linearizable).await?.end;
+    /// log.append_if("order", 0, end, vec![NewRecord::new("placed")]).await?;
+    ///
+    /// let late = log.append_if("order", 0, end, vec![NewRecord::new("placed, too")]).await;
+    /// assert!(matches!(late, Err(LogError::OffsetMismatch { actual: 1, .. })));
+    /// # Ok::<(), LogError>(()) }).await.unwrap().unwrap();
+    /// # });
+    /// ```
     pub async fn append_if(
         &self,
         topic: &str,

@@ -18,6 +18,29 @@ impl<W: World> Log<W> {
     ///
     /// # Errors
     /// Those of both. [`LogError::Unavailable`] if it was delayed since this call, and would undo a later change.
+    ///
+    /// # Example
+    /// ```
+    /// # use corduroy_log::{Consistency, LogError, NewRecord, NewTopic, testing::{Sim, SimCluster}};
+    /// # let sim = Sim::seed(7);
+    /// # sim.run(async {
+    /// # let cluster = SimCluster::new(&sim, 1);
+    /// # cluster.start().await;
+    /// # cluster.create_topic(NewTopic::new("order", 1)).await.unwrap();
+    /// # cluster.on(1, async |log| {
+    /// # log.append("order", vec![NewRecord::new("placed")]).await?;
+    /// // Continue where the consumer "mail" has stopped.
+    /// let cursor = log.cursor("order", 0, "mail", Consistency::Linearizable).await?;
+    /// let mut orders = log.subscribe("order", 0, cursor.map_or(0, |cursor| cursor.offset))?;
+    ///
+    /// for record in orders.next().await? {
+    ///     println!("{:?}", record.value);
+    /// }
+    /// let cursor = log.commit_cursor("order", 0, "mail", orders.next_offset(), 0, "").await?;
+    /// assert_eq!(cursor.offset, 1);
+    /// # Ok::<(), LogError>(()) }).await.unwrap().unwrap();
+    /// # });
+    /// ```
     pub fn commit_cursor<'a>(
         &'a self,
         topic: &'a str,

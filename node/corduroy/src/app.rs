@@ -87,6 +87,31 @@ impl App {
     }
 
     /// Sets the async function that carries out an [`Effect`], or replaces it. Each attempt calls a clone of it.
+    ///
+    /// ```
+    /// # use corduroy::{App, Effect, Job, contract};
+    /// # struct Accounts;
+    /// # contract!(Accounts { name: "accounts", command: String, event: String, state: String });
+    /// #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+    /// struct Welcome {
+    ///     address: String,
+    /// }
+    ///
+    /// impl Effect for Welcome {
+    ///     const NAME: &'static str = "welcome";
+    ///     type Service = Accounts;
+    ///
+    ///     fn id(&self) -> String {
+    ///         self.address.clone()
+    ///     }
+    /// }
+    ///
+    /// let app = App::new("accounts").effect(async |job: Job<Welcome>| {
+    ///     println!("mail to {}, with the key {}", job.data.address, job.idempotency_key);
+    ///     // The command with which the account learns the result.
+    ///     Ok("welcomed".to_owned())
+    /// });
+    /// ```
     pub fn effect<E: Effect, F>(self, function: impl FnOnce(Job<E>) -> F + Clone + Send + Sync + 'static) -> Self
     where
         F: Future<Output = EffectResult<E>> + Send + 'static,
@@ -103,6 +128,11 @@ impl App {
     }
 
     /// Adds routes to the HTTP port of every node.
+    ///
+    /// ```
+    /// # use corduroy::prelude::*;
+    /// let app = App::new("greeter").http(Routes::new().route("/hello", get(async || "Hello").public()));
+    /// ```
     pub fn http(self, routes: Routes) -> Self {
         self.node(move |node, _| node.http(routes.clone()))
     }
@@ -120,6 +150,17 @@ impl App {
 
     /// Runs a task on every node, such as a listener of the program's own ([`NodeHandle::router`]). It starts before the
     /// log is open, and is dropped when the node stops. If it ends before, the node stops with an error.
+    ///
+    /// ```
+    /// # use corduroy::{App, NodeHandle, tokio};
+    /// # use std::time::Duration;
+    /// let app = App::new("clock").task(async |node: NodeHandle| {
+    ///     loop {
+    ///         tokio::time::sleep(Duration::from_secs(60)).await;
+    ///         println!("node {} still runs", node.id());
+    ///     }
+    /// });
+    /// ```
     pub fn task<F>(self, task: impl FnOnce(NodeHandle) -> F + Clone + Send + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,

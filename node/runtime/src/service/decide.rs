@@ -237,6 +237,33 @@ impl<'a, S: Service> Decide<'a, S> {
 
     /// The timer with this name, of the aggregate of the command. Timers are stored in the log, so they survive restarts
     /// and changes of the leader, and fire once. An empty name, or one that begins with `_`, is a fault.
+    ///
+    /// ```
+    /// # use corduroy_runtime::{service::*, testing::Rules};
+    /// # use std::time::Duration;
+    /// /// A light that goes off after a minute. Commands and events say whether it is on.
+    /// struct Light;
+    /// contract!(Light { name: "light", command: bool, event: bool, state: bool });
+    ///
+    /// impl Aggregate for Light {
+    ///     fn decide(&self, _: &bool, is_on: bool, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+    ///         if is_on {
+    ///             cx.timer("off").after(Duration::from_secs(60), false);
+    ///         }
+    ///         cx.emit(is_on);
+    ///         Ok(())
+    ///     }
+    ///
+    ///     fn evolve(light: &mut bool, is_on: &bool) {
+    ///         *light = *is_on;
+    ///     }
+    /// }
+    ///
+    /// let mut rules = Rules::new(Light);
+    /// rules.when("hall", &true);
+    /// rules.wait(Duration::from_secs(60));
+    /// assert_eq!(rules.state("hall"), Some(false));
+    /// ```
     #[track_caller]
     pub fn timer(&mut self, name: impl Into<String>) -> Timer<'_, 'a, S> {
         self.timer_for(self.key, name)
