@@ -220,7 +220,7 @@ impl<'k> DocumentBuilder<'k> {
             operation["security"] = json!([{ "token": Vec::from_iter(rights.iter().map(|right| right.rule())) }]);
         }
         if let Some(RequestBody { schema, is_required }) = described.body {
-            let mut content = json!({ "schema": schema(&mut self.inputs) });
+            let mut content = json!({ "schema": inline(schema, &mut self.inputs) });
             if let Some(example) = described.example {
                 content["example"] = serde_json::from_str(example).expect("the example was checked");
             }
@@ -282,7 +282,7 @@ impl<'k> DocumentBuilder<'k> {
             if let Some(media) = described.media {
                 response["content"] = json!({ media: { "schema": any_text() } });
             } else if let Some(make) = schema {
-                response["content"] = json!({ "application/json": { "schema": make(&mut self.outputs) } });
+                response["content"] = json!({ "application/json": { "schema": inline(*make, &mut self.outputs) } });
             }
             responses.insert(status.as_str().to_owned(), response);
         }
@@ -362,6 +362,13 @@ fn generator(contract: Contract, path: &'static str) -> SchemaGenerator {
     let mut replace = schemars::transform::ReplaceBoolSchemas::default();
     replace.skip_additional_properties = true;
     settings.with_transform(replace).into_generator()
+}
+
+/// A schema for use inside an operation. By itself, the generator transforms only its definitions.
+fn inline(make: MakeSchema, generator: &mut SchemaGenerator) -> Schema {
+    let mut schema = make(generator);
+    generator.transforms_mut().for_each(|transform| transform.transform(&mut schema));
+    schema
 }
 
 /// The responses for these problems, by status.

@@ -326,6 +326,8 @@ async fn openapi_document_has_the_routes_of_the_program() {
     let paths = &document["paths"];
     assert_eq!((&document["info"]["version"], &paths["/"]["get"]["summary"]), (&json!("7.1"), &json!("Home")));
     assert_eq!(paths["/Seats/"]["post"]["operationId"], "hold");
+    let any_json = &paths["/_corduroy/errors"]["get"]["responses"]["200"]["content"]["application/json"]["schema"];
+    assert_eq!(any_json, &json!({}), "generators of clients cannot read the schema `true`");
     assert_eq!(paths["/Seats/"]["post"]["responses"]["201"]["description"], "held");
     assert!(
         paths["/Seats/"]["post"]["responses"]["401"].is_object()
