@@ -76,7 +76,8 @@ fn activity_counts_on_the_day_of_the_event() {
         ServiceSim::seed(seed).run(async |sim| {
             set_clocks(sim, MIDNIGHT - 20_000_000);
             let shop = start_cluster(sim, Arc::new(AtomicBool::new(true))).await;
-            let (mut before, mut after) = (0, 0);
+            let mut before = 0;
+            let mut after = 0;
             for order in 0..60_u64 {
                 let id = format!("order-{order}");
                 place_in(&shop, &id).await;

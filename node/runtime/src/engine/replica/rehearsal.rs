@@ -95,6 +95,8 @@ fn check_commands(service: &dyn AnyService, state: &State) -> Result<(), String>
     let timers = timers.map(|timer| ("timer", &timer.key, &timer.command));
     let blocked =
         state.parked().flat_map(|(_, inputs)| inputs).map(|input| ("blocked input", &input.key, &input.command));
+
+    // `is_public` fails exactly if the command does not decode. Its answer does not matter here.
     timers.chain(blocked).try_for_each(|(kind, key, command)| {
         service
             .is_public(command)
