@@ -6,9 +6,8 @@
 use bytes::Bytes;
 use corduroy_benches::value;
 use corduroy_log::{
-    ClusterId, Limits, LogId, PartitionId,
+    ClusterId, Env, Limits, LogId, PartitionId,
     wal::{EntryKind, PartitionLog, Wal, WalEntry, WalOptions},
-    world::{RealWorld, real::RealDisk},
 };
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use std::time::{Duration, Instant};
@@ -22,14 +21,14 @@ const IN_FLIGHT: u64 = 8;
 
 /// A write-ahead log in a temporary directory.
 struct WalFixture {
-    wal: Wal<RealWorld>,
+    wal: Wal,
     partitions: Vec<Partition>,
     _dir: TempDir,
 }
 
 /// The log of a partition, and the index of its next entry.
 struct Partition {
-    log: PartitionLog<RealWorld>,
+    log: PartitionLog,
     next: u64,
 }
 
@@ -49,7 +48,7 @@ impl WalFixture {
             index_cache_bytes: limits.index_cache_bytes,
             supply: None,
         };
-        let wal = Wal::<RealWorld>::open(&RealDisk, options).expect("the directory is empty");
+        let wal = Wal::open(&Env::real().disk, options).expect("the directory is empty");
         let log = |number| wal.partition(PartitionId::new(1, number));
         let partitions = (0..PARTITIONS).map(|number| Partition { log: log(number), next: 0 }).collect();
         WalFixture { wal, partitions, _dir: dir }

@@ -17,19 +17,21 @@ use crate::{
     halt::Halt,
     id::ClusterId,
     peer::{self, JoinFailure, PROTOCOL, PROTOCOL_MAX},
+    refusals::ConnectionAudit,
     wal::{
         Identity,
         recover::{disk_failed, io_error},
     },
-    world::{Disk, DiskFile, Env, InstantOf, Net, Rng, World},
+    world::{self, Disk, DiskFile, Env, Instant, Net, Rng},
 };
 use corduroy_proto::v1::{self as pb, JoiningNode, NodeRegistered};
-use openraft_rt::{Instant as _, Select2};
+use openraft_rt::Select2;
 use prost::Message as _;
 use std::{
     io,
     path::{Path, PathBuf},
     pin::pin,
+    sync::Arc,
     time::Duration,
 };
 
@@ -94,21 +96,25 @@ pub enum JoinError {
 ///
 /// # Errors
 /// See [`JoinError`]. Another attempt is always safe: it never gives the directory a second id.
-pub async fn join<W: World>(
+pub async fn join(
     request: JoinRequest,
-    env: &Env<W>,
+    env: &Env,
     mut waiting: impl FnMut(&str) + Send,
 ) -> Result<JoinedNode, JoinError> {
     let disk = &env.disk;
     let dir = &request.dir;
-    let _lock = Identity::claim(disk, dir)?;
-    let saved = load(disk, dir)?.filter(|saved| saved.cluster_id[..] == request.cluster.0);
-    let known = known_member(Identity::find(disk, dir)?.as_ref(), saved.as_ref());
+    let _lock = Identity::claim(disk.as_ref(), dir)?;
+    let saved = load(disk.as_ref(), dir)?.filter(|saved| saved.cluster_id[..] == request.cluster.0);
+    let known = known_member(Identity::find(disk.as_ref(), dir)?.as_ref(), saved.as_ref());
     if let Some(member) = known.map_err(|why| JoinError::Refused(format!("{} {why}", dir.display())))? {
         return Ok(member);
     }
     let address = request.listen.clone().unwrap_or_else(|| request.address.peer.clone());
-    let incoming = env.net.listen(&address).await.map_err(|source| JoinError::Listen { address, source })?;
+    let incoming = env
+        .net
+        .listen(&address, ConnectionAudit::default())
+        .await
+        .map_err(|source| JoinError::Listen { address, source })?;
     let incarnation = saved.as_ref().and_then(incarnation).unwrap_or_else(|| env.rng.next_id());
     let node = NodeRegistered {
         id: 0,
@@ -119,7 +125,11 @@ pub async fn join<W: World>(
         ..request.address.to_wire()
     };
     let cluster_id = bytes::Bytes::from(request.cluster.0.to_vec());
-    save(disk, dir, &JoiningNode { cluster_id: cluster_id.clone(), node: Some(node.clone()), nodes: Vec::new() })?;
+    save(
+        disk.as_ref(),
+        dir,
+        &JoiningNode { cluster_id: cluster_id.clone(), node: Some(node.clone()), nodes: Vec::new() },
+    )?;
 
     let question = pb::JoinRequest {
         protocol: PROTOCOL,
@@ -127,13 +137,17 @@ pub async fn join<W: World>(
         cluster_id: cluster_id.clone(),
         node: Some(node.clone()),
     };
-    let asking = ask_contacts::<W>(&env.net, &request.contacts, &question, &mut waiting);
-    let answering = peer::answer_checks::<W>(incoming, node.incarnation.clone());
-    let pb::Joined { node: id, nodes } = match W::select2(pin!(asking), pin!(answering)).await {
+    let asking = ask_contacts(&env.net, &request.contacts, &question, &mut waiting);
+    let answering = peer::answer_checks(incoming, node.incarnation.clone());
+    let pb::Joined { node: id, nodes } = match world::select2(pin!(asking), pin!(answering)).await {
         Select2::First(answer) => answer?,
         Select2::Second(never) => match never {},
     };
-    save(disk, dir, &JoiningNode { cluster_id, node: Some(NodeRegistered { id, ..node }), nodes: nodes.clone() })?;
+    save(
+        disk.as_ref(),
+        dir,
+        &JoiningNode { cluster_id, node: Some(NodeRegistered { id, ..node }), nodes: nodes.clone() },
+    )?;
     Ok(JoinedNode { id, incarnation, nodes: addresses(nodes) })
 }
 
@@ -141,28 +155,28 @@ pub async fn join<W: World>(
 ///
 /// # Errors
 /// If the directory cannot be read.
-pub fn saved_address<D: Disk>(disk: &D, dir: &Path) -> Result<Option<NodeAddress>, OpenError> {
+pub fn saved_address(disk: &dyn Disk, dir: &Path) -> Result<Option<NodeAddress>, OpenError> {
     Ok(load(disk, dir)?.and_then(|saved| saved.node).map(NodeAddress::from_wire))
 }
 
 /// The node in this directory, if it has joined the running cluster.
-pub(crate) fn saved_member<D: Disk>(disk: &D, dir: &Path, cluster: ClusterId) -> Result<Option<JoinedNode>, OpenError> {
+pub(crate) fn saved_member(disk: &dyn Disk, dir: &Path, cluster: ClusterId) -> Result<Option<JoinedNode>, OpenError> {
     Ok(load(disk, dir)?.filter(|saved| saved.cluster_id[..] == cluster.0).as_ref().and_then(member))
 }
 
 /// Asks the contacts in turn until one decides.
-async fn ask_contacts<W: World>(
-    net: &W::Net,
+async fn ask_contacts(
+    net: &Arc<dyn Net>,
     contacts: &[String],
     question: &pb::JoinRequest,
     waiting: &mut (dyn FnMut(&str) + Send),
 ) -> Result<pb::Joined, JoinError> {
-    let mut reported: Option<InstantOf<W>> = None;
+    let mut reported: Option<Instant> = None;
     loop {
         let mut undecided = None;
         let mut unreachable = String::new();
         for contact in contacts {
-            match peer::ask_to_join::<W>(net, contact, question).await {
+            match peer::ask_to_join(net, contact, question).await {
                 Ok(joined) => return Ok(joined),
                 Err(JoinFailure::Refused(why)) => return Err(JoinError::Refused(why)),
                 Err(JoinFailure::Removed(why)) => return Err(OpenError::Halt(Halt::Removed(why)).into()),
@@ -173,9 +187,9 @@ async fn ask_contacts<W: World>(
         }
         if reported.is_none_or(|when| when.elapsed() >= REPORT_INTERVAL) {
             waiting(&undecided.unwrap_or_else(|| format!("none of {} answers ({unreachable})", contacts.join(", "))));
-            reported = Some(W::now());
+            reported = Some(Instant::now());
         }
-        W::sleep(RETRY_PAUSE).await;
+        world::sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -210,7 +224,7 @@ fn addresses(nodes: Vec<NodeRegistered>) -> Vec<NodeAddress> {
 }
 
 /// Writes the file. Durable when this returns.
-fn save<D: Disk>(disk: &D, dir: &Path, node: &JoiningNode) -> Result<(), OpenError> {
+fn save(disk: &dyn Disk, dir: &Path, node: &JoiningNode) -> Result<(), OpenError> {
     let (path, side) = (dir.join(FILE), dir.join(SIDE_FILE));
     let write = || {
         if disk.exists(&side)? {
@@ -226,7 +240,7 @@ fn save<D: Disk>(disk: &D, dir: &Path, node: &JoiningNode) -> Result<(), OpenErr
 }
 
 /// Reads the file. `None`: there is none, or it is damaged.
-fn load<D: Disk>(disk: &D, dir: &Path) -> Result<Option<JoiningNode>, OpenError> {
+fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<JoiningNode>, OpenError> {
     let path = dir.join(FILE);
     if !disk.exists(&path).map_err(io_error("cannot look for", &path))? {
         return Ok(None);

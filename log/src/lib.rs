@@ -131,7 +131,6 @@ pub use self::{
     cluster::LeaderSearch,
     content::{ContentError, decode_exact},
     deployment::Deployment,
-    log::OpenLog,
     partition::{
         CommandWriter, CommittedEntry, Machine, MachineFactory, MachineImage, Table, TableImage, WriteOutcome,
     },

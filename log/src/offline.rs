@@ -20,7 +20,7 @@ use crate::{
     world::Disk,
 };
 use corduroy_proto::Record;
-use std::{collections::VecDeque, fmt, path::Path};
+use std::{collections::VecDeque, fmt, path::Path, sync::Arc};
 
 /// Where a [`Dump`] ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,8 +33,8 @@ pub enum DumpEnd {
 
 /// The records of one partition that this node still has, in offset order, even if they are trimmed. Skips trimmed ones
 /// that are damaged. Ends after the first error.
-pub struct Dump<D: Disk> {
-    node: StoppedNode<D>,
+pub struct Dump {
+    node: StoppedNode,
     partition: PartitionId,
     options: FoldOptions,
     name: String,
@@ -53,7 +53,7 @@ pub struct Dump<D: Disk> {
     failed: bool,
 }
 
-impl<D: Disk> fmt::Debug for Dump<D> {
+impl fmt::Debug for Dump {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Dump").field("partition", &self.name).field("next", &self.fold.end).finish_non_exhaustive()
     }
@@ -77,7 +77,7 @@ pub enum DumpError {
 /// [`OpenError::Locked`] while the node runs, and any other error of a recovery. [`LogError::UnknownTopic`],
 /// [`LogError::PartitionOutOfRange`] and [`LogError::NotHosted`] according to the cluster map in the directory.
 /// [`LogError::Unavailable`] if the base of the partition's log, or of the map's, cannot be read.
-pub fn dump<D: Disk>(disk: &D, dir: &Path, topic: &str, partition: u32, upto: DumpEnd) -> Result<Dump<D>, DumpError> {
+pub fn dump(disk: &Arc<dyn Disk>, dir: &Path, topic: &str, partition: u32, upto: DumpEnd) -> Result<Dump, DumpError> {
     let node = StoppedNode::open(disk, dir)?;
     let (partition, options) = locate(&node, topic, partition)?;
     let name = format!("{topic}/{}", partition.partition());
@@ -127,11 +127,7 @@ pub fn dump<D: Disk>(disk: &D, dir: &Path, topic: &str, partition: u32, upto: Du
 }
 
 /// The partition's id and its fold options, according to the cluster map in the same directory.
-fn locate<D: Disk>(
-    node: &StoppedNode<D>,
-    topic: &str,
-    partition: u32,
-) -> Result<(PartitionId, FoldOptions), DumpError> {
+fn locate(node: &StoppedNode, topic: &str, partition: u32) -> Result<(PartitionId, FoldOptions), DumpError> {
     if topic == CLUSTER_TOPIC {
         let out_of_range = LogError::PartitionOutOfRange { topic: topic.into(), partition, count: 1 };
         return if partition == 0 {
@@ -154,7 +150,7 @@ fn locate<D: Disk>(
 }
 
 /// The cluster map after all entries of `_cluster/0`, committed or not: it is only used to find names.
-fn cluster_map<D: Disk>(node: &StoppedNode<D>) -> Result<Map, LogError> {
+fn cluster_map(node: &StoppedNode) -> Result<Map, LogError> {
     let newest = node.checkpoints_of(PartitionId::CLUSTER).next().map(|(_, checkpoint)| checkpoint);
     let base = match newest {
         None => node.base(PartitionId::CLUSTER).map_err(unreadable("_cluster/0"))?,
@@ -176,7 +172,7 @@ fn unreadable<E: fmt::Display>(partition: &str) -> impl FnOnce(E) -> LogError {
     move |error| LogError::Unavailable(format!("{partition}: {error}"))
 }
 
-impl<D: Disk> Dump<D> {
+impl Dump {
     /// Number of entries on disk after the last one known to be committed.
     pub fn uncommitted_entries(&self) -> u64 {
         self.written - self.end_index
@@ -240,7 +236,7 @@ impl<D: Disk> Dump<D> {
     }
 }
 
-impl<D: Disk> Iterator for Dump<D> {
+impl Iterator for Dump {
     type Item = Result<Record, LogError>;
 
     fn next(&mut self) -> Option<Self::Item> {

@@ -18,7 +18,7 @@ use crate::{
     partition::{BlockRepair, CopyLimit, NodeContext, bounds_request},
     raft,
     wal::{DamagedPayload, FileId, ScrubPosition, Wal},
-    world::{Clock as _, Tasks, World},
+    world::{self, Clock as _, Instant},
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -26,7 +26,7 @@ use corduroy_proto::{
     v1::{peer_request, peer_response},
 };
 use futures::{StreamExt as _, future::join, stream::FuturesUnordered};
-use openraft_rt::{AsyncRuntime, Instant as _};
+use openraft_rt::AsyncRuntime;
 use std::{io, sync::Arc, time::Duration};
 
 /// Pause after a round that has left damage.
@@ -37,11 +37,11 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(4);
 const SLOTS: u32 = 168;
 
 /// Repairs the damage that was found, until it is dropped.
-pub(crate) async fn run_repairs<W: World>(controller: Arc<Controller<W>>, balancer: Arc<LeadershipBalancer<W>>) {
+pub(crate) async fn run_repairs(controller: Arc<Controller>, balancer: Arc<LeadershipBalancer>) {
     join(Box::pin(repair_archives(controller.clone())), Box::pin(repair_wal(controller, balancer))).await;
 }
 
-async fn repair_archives<W: World>(controller: Arc<Controller<W>>) {
+async fn repair_archives(controller: Arc<Controller>) {
     let host = &controller.host;
     let damage = host.checkpoints.checkpoints().archive_damage();
     loop {
@@ -62,11 +62,11 @@ async fn repair_archives<W: World>(controller: Arc<Controller<W>>) {
                 Err(error) => tracing::error!(damage = what, %error, "cannot write repaired records, retrying"),
             }
         }
-        W::sleep(RETRY_PAUSE).await;
+        world::sleep(RETRY_PAUSE).await;
     }
 }
 
-async fn repair_wal<W: World>(controller: Arc<Controller<W>>, balancer: Arc<LeadershipBalancer<W>>) {
+async fn repair_wal(controller: Arc<Controller>, balancer: Arc<LeadershipBalancer>) {
     let host = &controller.host;
     let damage = controller.host.wal.damage();
     loop {
@@ -81,7 +81,7 @@ async fn repair_wal<W: World>(controller: Arc<Controller<W>>, balancer: Arc<Lead
             match repair(host, damaged).await {
                 Ok(is_gone) => is_done &= is_gone,
                 Err(error) => {
-                    return W::Tasks::halt(Halt::DiskFailed(format!("cannot repair {}: {error}", damaged.what)));
+                    return world::halt(Halt::DiskFailed(format!("cannot repair {}: {error}", damaged.what)));
                 }
             }
         }
@@ -91,16 +91,16 @@ async fn repair_wal<W: World>(controller: Arc<Controller<W>>, balancer: Arc<Lead
             host.vitals.leave();
             host.peers.announce(host.vitals.own_condition());
             balancer.transfer_all().await;
-            return W::Tasks::halt(reason);
+            return world::halt(reason);
         }
         if !is_done {
-            W::sleep(RETRY_PAUSE).await;
+            world::sleep(RETRY_PAUSE).await;
         }
     }
 }
 
 /// Whether a majority of every partition runs on other nodes. Those that are about to stop do not count.
-async fn can_be_spared<W: World>(controller: &Controller<W>) -> bool {
+async fn can_be_spared(controller: &Controller) -> bool {
     let host = &controller.host;
     if controller.step() != RUNNING {
         return false;
@@ -125,7 +125,7 @@ async fn can_be_spared<W: World>(controller: &Controller<W>) -> bool {
 }
 
 /// Asks all nodes for a payload. Returns the first answer with the right bytes, and its node.
-async fn fetch<W: World>(host: &NodeContext<W>, damaged: &DamagedPayload) -> Option<(NodeId, Bytes)> {
+async fn fetch(host: &NodeContext, damaged: &DamagedPayload) -> Option<(NodeId, Bytes)> {
     let ask = async |node: NodeId| {
         let question = peer_request::Body::Payload(raft::log_id_to_wire(damaged.id));
         match host.peers.bulk(node)?.request(damaged.partition, question, ASK_TIMEOUT).await {
@@ -146,11 +146,11 @@ async fn fetch<W: World>(host: &NodeContext<W>, damaged: &DamagedPayload) -> Opt
 }
 
 /// Fetches a payload, and writes it. Returns whether the entry does not wait any more.
-async fn repair<W: World>(host: &NodeContext<W>, damaged: &DamagedPayload) -> io::Result<bool> {
+async fn repair(host: &NodeContext, damaged: &DamagedPayload) -> io::Result<bool> {
     let (wal, DamagedPayload { partition, id, .. }) = (&host.wal, damaged);
     if let Some((node, payload)) = fetch(host, damaged).await {
         let (writer, entry) = (wal.clone(), damaged.clone());
-        if <W::Tasks as AsyncRuntime>::spawn_blocking(move || writer.rewrite(&entry, &payload)).await?? {
+        if world::spawn_blocking(move || writer.rewrite(&entry, &payload)).await?? {
             tracing::warn!(damage = damaged.what, from = node, "repaired a damaged entry; check this node's disk");
             wal.damage().remove(damaged, true);
             return Ok(true);
@@ -165,10 +165,10 @@ async fn repair<W: World>(host: &NodeContext<W>, damaged: &DamagedPayload) -> io
 }
 
 /// Reads the payload of an entry for another node. The partition need not be open.
-pub(crate) async fn read_payload<W: World>(wal: &Wal<W>, partition: PartitionId, id: LogId) -> Result<Bytes, String> {
+pub(crate) async fn read_payload(wal: &Wal, partition: PartitionId, id: LogId) -> Result<Bytes, String> {
     let missing = || format!("this node lacks entry {id} of partition {partition}");
     let log = wal.partitions().contains(&partition).then(|| wal.partition(partition)).ok_or_else(missing)?;
-    let read = <W::Tasks as AsyncRuntime>::spawn_blocking(move || log.entries(id.index..id.index.saturating_add(1), 1));
+    let read = world::spawn_blocking(move || log.entries(id.index..id.index.saturating_add(1), 1));
     let entries = read.await.and_then(|read| read).map_err(|error| error.to_string())?;
     entries.into_iter().find(|entry| entry.id == id).map(|entry| entry.payload).ok_or_else(missing)
 }
@@ -176,15 +176,15 @@ pub(crate) async fn read_payload<W: World>(wal: &Wal<W>, partition: PartitionId,
 /// Reads every file of the WAL and every base once per interval, until it is dropped (R20).
 ///
 /// The first slot follows from the wall clock. So a restart continues where the last run was, and nothing is stored.
-pub(crate) async fn run_scrubs<W: World>(host: Arc<NodeContext<W>>) {
+pub(crate) async fn run_scrubs(host: Arc<NodeContext>) {
     let length = (host.timing.scrub_interval / SLOTS).max(Duration::from_micros(1));
-    let began = W::now();
+    let began = Instant::now();
     let now = host.env.clock.now().0;
     let micros = u64::try_from(length.as_micros()).unwrap_or(u64::MAX);
-    let limit = CopyLimit::<W>::new(host.limits.scrub_bytes_per_second);
+    let limit = CopyLimit::new(host.limits.scrub_bytes_per_second);
     let mut due = length - Duration::from_micros(now % micros);
     for slot in now / micros.. {
-        W::sleep(due.saturating_sub(began.elapsed())).await;
+        world::sleep(due.saturating_sub(began.elapsed())).await;
         due = due.saturating_add(length);
         let is_due = |number: u64| number % u64::from(SLOTS) == slot % u64::from(SLOTS);
         for file in host.wal.files().into_iter().filter(|file| is_due(file.number())) {
@@ -202,11 +202,11 @@ pub(crate) async fn run_scrubs<W: World>(host: Arc<NodeContext<W>>) {
     }
 }
 
-async fn scrub_file<W: World>(wal: &Wal<W>, file: FileId, limit: &CopyLimit<W>) {
+async fn scrub_file(wal: &Wal, file: FileId, limit: &CopyLimit) {
     let mut next = Some(ScrubPosition::start_of(file));
     while let Some(from) = next {
         let wal = wal.clone();
-        next = <W::Tasks as AsyncRuntime>::spawn_blocking(move || wal.scrub(from)).await.ok().flatten();
-        W::sleep(limit.take(next.map_or(0, |next| next.offset - from.offset) as usize)).await;
+        next = world::spawn_blocking(move || wal.scrub(from)).await.ok().flatten();
+        world::sleep(limit.take(next.map_or(0, |next| next.offset - from.offset) as usize)).await;
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     repair::read_payload,
     vitals::{Budget, Condition, Permit, Processes, Vitals},
     wal::Space,
-    world::{Connection, InstantOf, World},
+    world::{self, Connection, Instant},
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -61,21 +61,21 @@ const MAX_STREAMS: usize = 8192;
 const MAX_PENDING_APPENDS: u64 = 256;
 
 /// What is needed to serve connections.
-pub(crate) struct ServerContext<W: World> {
-    pub directory: Arc<PeerDirectory<W>>,
+pub(crate) struct ServerContext {
+    pub directory: Arc<PeerDirectory>,
     pub map: Arc<ClusterMap>,
-    pub hosted: Arc<HostedPartitions<W>>,
-    pub vitals: Arc<Vitals<W>>,
-    pub processes: Arc<Processes<W>>,
-    pub peers: Arc<Peers<W>>,
+    pub hosted: Arc<HostedPartitions>,
+    pub vitals: Arc<Vitals>,
+    pub processes: Arc<Processes>,
+    pub peers: Arc<Peers>,
     /// Bytes of entries received but not yet on disk, over all connections.
     pub received: Arc<Budget>,
     /// Handles calls of the application.
     pub calls: Calls,
     pub audit: ConnectionAudit,
-    pub refusals: Mutex<RefusalCounter<InstantOf<W>>>,
+    pub refusals: Mutex<RefusalCounter<Instant>>,
     /// Admits new nodes. Empty while the log is being opened.
-    pub controller: OnceLock<Arc<Controller<W>>>,
+    pub controller: OnceLock<Arc<Controller>>,
     /// Held while a node is being admitted: one at a time.
     pub admission_lock: tokio::sync::Mutex<()>,
     pub announcers: Announcers,
@@ -104,7 +104,7 @@ impl Announcers {
     }
 }
 
-impl<W: World> ServerContext<W> {
+impl ServerContext {
     pub(super) fn record_refusal(&self, peer: Option<NodeId>, detail: &str) {
         let warning = self.refusals.lock().expect("no panic while it is locked").record();
         if let Some(count) = warning {
@@ -114,10 +114,10 @@ impl<W: World> ServerContext<W> {
 }
 
 /// Serves one accepted connection until it is lost. The rare kinds are boxed, because their futures are large.
-pub(crate) async fn serve<W: World>(mut connection: Connection, serving: Arc<ServerContext<W>>) {
+pub(crate) async fn serve(mut connection: Connection, serving: Arc<ServerContext>) {
     let router = serving.peers.router();
     let proven = connection.peer;
-    let served = match first_of::<W>(&mut connection).await {
+    let served = match first_of(&mut connection).await {
         Some(Body::Relay(_)) if proven.is_some_and(|node| serving.directory.is_removed(node)) => {
             Err("it has left the cluster".into())
         }
@@ -130,24 +130,20 @@ pub(crate) async fn serve<W: World>(mut connection: Connection, serving: Arc<Ser
     }
 }
 
-async fn serve_tunnel<W: World>(
-    carrier: Connection,
-    first: Bytes,
-    serving: &Arc<ServerContext<W>>,
-) -> Result<(), String> {
+async fn serve_tunnel(carrier: Connection, first: Bytes, serving: &Arc<ServerContext>) -> Result<(), String> {
     let mut tunnel = serving.peers.router().accept_tunnel(carrier, first).await?;
-    let first = first_of::<W>(&mut tunnel).await;
+    let first = first_of(&mut tunnel).await;
     serve_caller(tunnel, first, serving).await;
     Ok(())
 }
 
 /// The first message of a connection, which tells its kind.
-async fn first_of<W: World>(connection: &mut Connection) -> Option<Body> {
-    first_message(W::timeout(HANDSHAKE_TIMEOUT, connection.incoming.next()).await.ok()?).ok()
+async fn first_of(connection: &mut Connection) -> Option<Body> {
+    first_message(world::timeout(HANDSHAKE_TIMEOUT, connection.incoming.next()).await.ok()?).ok()
 }
 
 /// Serves a connection that ends at this node.
-async fn serve_caller<W: World>(connection: Connection, first: Option<Body>, serving: &Arc<ServerContext<W>>) {
+async fn serve_caller(connection: Connection, first: Option<Body>, serving: &Arc<ServerContext>) {
     let answer = match first {
         Some(Body::Hello(hello)) => return serve_peer(connection, hello, serving).await,
         Some(Body::Ping(ping)) => return serving.peers.router().answer_pings(connection, ping).await,
@@ -159,7 +155,7 @@ async fn serve_caller<W: World>(connection: Connection, first: Option<Body>, ser
 }
 
 /// Answers the handshake of a peer, and then its messages.
-async fn serve_peer<W: World>(connection: Connection, hello: pb::Hello, serving: &Arc<ServerContext<W>>) {
+async fn serve_peer(connection: Connection, hello: pb::Hello, serving: &Arc<ServerContext>) {
     let ServerContext { directory, map, announcers, .. } = &**serving;
     let Connection { outgoing, mut incoming, peer: proven } = connection;
     let number = announcers.next_number();
@@ -180,7 +176,7 @@ async fn serve_peer<W: World>(connection: Connection, hello: pb::Hello, serving:
     serving.processes.record_call(peer, run);
     serving.peers.reconnect_now(peer);
     let feeder = FeedServer::new(serving.hosted.clone(), directory.clone(), outgoing.clone());
-    let answers = Responder { outbox: Outbox::start::<W>(outgoing, directory.clone()) };
+    let answers = Responder { outbox: Outbox::start(outgoing, directory.clone()) };
     let requests = Budget::new(MAX_REQUESTS);
     let mut caller =
         Caller { peer, number, answers, streams: BTreeMap::new(), feeder, requests, serving: serving.clone() };
@@ -196,42 +192,42 @@ async fn serve_peer<W: World>(connection: Connection, hello: pb::Hello, serving:
 }
 
 /// The state of one connected caller.
-struct Caller<W: World> {
+struct Caller {
     peer: NodeId,
     /// See [`Announcers`].
     number: u64,
     answers: Responder,
-    streams: BTreeMap<u64, ReplicationStream<W>>,
-    feeder: FeedServer<W>,
+    streams: BTreeMap<u64, ReplicationStream>,
+    feeder: FeedServer,
     /// One unit per request in progress.
     requests: Arc<Budget>,
-    serving: Arc<ServerContext<W>>,
+    serving: Arc<ServerContext>,
 }
 
-struct ReplicationStream<W: World> {
+struct ReplicationStream {
     partition: PartitionId,
     /// Returns the outcome of an append. Raft gets the append with the first poll.
-    handle: AppendHandler<W>,
+    handle: AppendHandler,
     appends: Arc<PendingAppends>,
     /// One unit per append that is not on disk yet.
     pending: Arc<Budget>,
 }
 
-type AppendHandler<W> = Box<dyn Fn(ReceivedAppend<W>) -> BoxFuture<'static, Outcome> + Send>;
+type AppendHandler = Box<dyn Fn(ReceivedAppend) -> BoxFuture<'static, Outcome> + Send>;
 
-impl<W: World> Drop for ReplicationStream<W> {
+impl Drop for ReplicationStream {
     fn drop(&mut self) {
         self.appends.close();
     }
 }
 
-struct ReceivedAppend<W: World> {
-    request: AppendEntriesRequest<TypeConfig<W>>,
+struct ReceivedAppend {
+    request: AppendEntriesRequest<TypeConfig>,
     /// Shares of the limits on appends and on bytes, released when the append is on disk.
     admitted: [Permit; 2],
 }
 
-impl<W: World> Caller<W> {
+impl Caller {
     fn handle(&mut self, body: Body) {
         match body {
             Body::Condition(_) | Body::Leaderships(_) | Body::Gone(_)
@@ -274,7 +270,7 @@ impl<W: World> Caller<W> {
             return;
         };
         let appends = Arc::new(PendingAppends::new());
-        drop(W::spawn(acknowledge(stream, appends.clone(), self.answers.clone())));
+        drop(world::spawn(acknowledge(stream, appends.clone(), self.answers.clone())));
         let id = partition.id();
         let handle = Box::new(move |append| handle_append(partition.clone(), append).boxed());
         let pending = Budget::new(MAX_PENDING_APPENDS);
@@ -291,7 +287,7 @@ impl<W: World> Caller<W> {
         let accepted = match admitted {
             Ok(admitted) => {
                 let no_ack = append.no_ack;
-                let request = raft::to_append_request::<W>(append);
+                let request = raft::to_append_request(append);
                 request.map(|request| (ReceivedAppend { request, admitted }, no_ack)).map_err(|damage| {
                     tracing::warn!(peer = self.peer, %damage, "refused an append");
                     damage.to_string()
@@ -342,7 +338,7 @@ impl<W: World> Caller<W> {
         match self.requests.take(1) {
             Ok(permit) => {
                 let answer = answer(self.serving.clone(), self.peer, request, self.answers.clone());
-                drop(W::spawn(async move {
+                drop(world::spawn(async move {
                     answer.await;
                     drop(permit);
                 }));
@@ -363,7 +359,7 @@ impl<W: World> Caller<W> {
         let hosted = self.serving.hosted.clone();
         let acks: FuturesUnordered<_> = beats.into_iter().map(|beat| handle_heartbeat(hosted.clone(), beat)).collect();
         let answers = self.answers.clone();
-        drop(W::spawn(async move {
+        drop(world::spawn(async move {
             // Acks that are ready together are sent together. A group that waits for its disk delays no other.
             let mut acks = acks.ready_chunks(MAX_LISTED);
             while let Some(acks) = acks.next().await {
@@ -375,7 +371,7 @@ impl<W: World> Caller<W> {
 }
 
 /// The replica of a partition on this node, unless it has halted: openraft would log an error for each request.
-fn running<W: World>(hosted: &HostedPartitions<W>, id: PartitionId) -> Option<Partition<W>> {
+fn running(hosted: &HostedPartitions, id: PartitionId) -> Option<Partition> {
     hosted.partition(id).filter(|partition| partition.halt_reason().is_none())
 }
 
@@ -499,28 +495,28 @@ async fn acknowledge(stream: u64, appends: Arc<PendingAppends>, answers: Respond
 }
 
 /// Passes an append of a stream to its group.
-async fn handle_append<W: World>(partition: Partition<W>, append: ReceivedAppend<W>) -> Outcome {
+async fn handle_append(partition: Partition, append: ReceivedAppend) -> Outcome {
     let _admitted = append.admitted;
     append_outcome(&partition, append.request).await
 }
 
 /// Passes a heartbeat to its group.
-async fn handle_heartbeat<W: World>(hosted: Arc<HostedPartitions<W>>, beat: Heartbeat) -> HeartbeatAck {
+async fn handle_heartbeat(hosted: Arc<HostedPartitions>, beat: Heartbeat) -> HeartbeatAck {
     let id = PartitionId(beat.partition);
     let outcome = match running(&hosted, id) {
-        Some(partition) => append_outcome(&partition, raft::heartbeat_request::<W>(&beat)).await,
+        Some(partition) => append_outcome(&partition, raft::heartbeat_request(&beat)).await,
         None => Outcome::Failed(format!("partition {id} is not running here")),
     };
     HeartbeatAck { partition: id.0, ack: Some(AppendAck { outcome: Some(outcome), ..AppendAck::default() }) }
 }
 
-async fn append_outcome<W: World>(partition: &Partition<W>, request: AppendEntriesRequest<TypeConfig<W>>) -> Outcome {
-    let leader = raft::from_vote::<W>(&request.vote);
-    let log_id = |id: &_| raft::log_id_to_wire(raft::from_log_id::<W>(id));
+async fn append_outcome(partition: &Partition, request: AppendEntriesRequest<TypeConfig>) -> Outcome {
+    let leader = raft::from_vote(&request.vote);
+    let log_id = |id: &_| raft::log_id_to_wire(raft::from_log_id(id));
     let outcome = match partition.raft().append_entries(request).await {
         Ok(Ok(matched)) => Outcome::Matched(pb::Matched { log_id: matched.as_ref().map(log_id) }),
         Ok(Err(AppendError::Conflict { log_id: prev, hint: _ })) => Outcome::Conflict(log_id(&prev)),
-        Ok(Err(AppendError::HigherVote(vote))) => Outcome::HigherVote(raft::vote_to_wire(raft::from_vote::<W>(&vote))),
+        Ok(Err(AppendError::HigherVote(vote))) => Outcome::HigherVote(raft::vote_to_wire(raft::from_vote(&vote))),
         Err(error) => Outcome::Failed(error.to_string()),
     };
     if let Outcome::Matched(_) | Outcome::Conflict(_) = outcome {
@@ -530,7 +526,7 @@ async fn append_outcome<W: World>(partition: &Partition<W>, request: AppendEntri
 }
 
 /// Handles one request and sends the response.
-async fn answer<W: World>(serving: Arc<ServerContext<W>>, peer: NodeId, request: PeerRequest, answers: Responder) {
+async fn answer(serving: Arc<ServerContext>, peer: NodeId, request: PeerRequest, answers: Responder) {
     let partition = PartitionId(request.partition);
     let body = match request.body {
         Some(peer_request::Body::Call(call)) => match serving.calls.answer(call).await {
@@ -569,8 +565,8 @@ async fn answer<W: World>(serving: Arc<ServerContext<W>>, peer: NodeId, request:
     answers.respond(request.id, body);
 }
 
-async fn handle_request<W: World>(
-    hosted: &HostedPartitions<W>,
+async fn handle_request(
+    hosted: &HostedPartitions,
     partition: PartitionId,
     body: peer_request::Body,
 ) -> Result<peer_response::Body, String> {
@@ -591,18 +587,18 @@ async fn handle_request<W: World>(
         }
         peer_request::Body::Vote(request) => {
             partition.wake();
-            let from = request.transfer_from.as_ref().map(|vote| raft::to_vote::<W>(raft::vote_from_wire(Some(vote))));
+            let from = request.transfer_from.as_ref().map(|vote| raft::to_vote(raft::vote_from_wire(Some(vote))));
             let request = VoteRequest { leadership_transfer_from: from, ..vote_request(&request) };
             let answer = raft.vote(request).await.map_err(|error| error.to_string())?;
-            Ok(peer_response::Body::Vote(vote_response::<W>(&answer)))
+            Ok(peer_response::Body::Vote(vote_response(&answer)))
         }
         peer_request::Body::PreVote(request) => {
             let answer = raft.pre_vote(vote_request(&request)).await.map_err(|error| error.to_string())?;
-            Ok(peer_response::Body::PreVote(vote_response::<W>(&answer)))
+            Ok(peer_response::Body::PreVote(vote_response(&answer)))
         }
         peer_request::Body::Transfer(transfer) => {
             partition.note_transfer(raft::vote_from_wire(transfer.from.as_ref()));
-            let answer = raft.handle_transfer_leader(raft::transfer_request::<W>(&transfer)).await;
+            let answer = raft.handle_transfer_leader(raft::transfer_request(&transfer)).await;
             let refused = answer.map_err(|fatal| fatal.to_string())?.err().map(|error| error.to_string());
             let accepted = refused.is_none();
             let answer = pb::LeaderTransferred { accepted, refused: refused.unwrap_or_default() };
@@ -642,22 +638,22 @@ async fn handle_request<W: World>(
     }
 }
 
-fn vote_request<W: World>(request: &pb::VoteRequest) -> VoteRequest<TypeConfig<W>> {
-    let last = request.last_log_id.as_ref().map(|id| raft::to_log_id::<W>(raft::log_id_from_wire(id)));
-    VoteRequest::new(raft::to_vote::<W>(raft::vote_from_wire(request.vote.as_ref())), last)
+fn vote_request(request: &pb::VoteRequest) -> VoteRequest<TypeConfig> {
+    let last = request.last_log_id.as_ref().map(|id| raft::to_log_id(raft::log_id_from_wire(id)));
+    VoteRequest::new(raft::to_vote(raft::vote_from_wire(request.vote.as_ref())), last)
 }
 
 /// Refuses a vote, as openraft does during the leader's lease.
-fn refusal<W: World>(partition: &Partition<W>) -> pb::VoteResponse {
+fn refusal(partition: &Partition) -> pb::VoteResponse {
     let vote = partition.raft().metrics().borrow_watched().vote;
-    vote_response::<W>(&VoteResponse::new(vote, partition.last().map(raft::to_log_id::<W>), false))
+    vote_response(&VoteResponse::new(vote, partition.last().map(raft::to_log_id), false))
 }
 
-fn vote_response<W: World>(response: &VoteResponse<TypeConfig<W>>) -> pb::VoteResponse {
+fn vote_response(response: &VoteResponse<TypeConfig>) -> pb::VoteResponse {
     pb::VoteResponse {
-        vote: Some(raft::vote_to_wire(raft::from_vote::<W>(&response.vote))),
+        vote: Some(raft::vote_to_wire(raft::from_vote(&response.vote))),
         granted: response.vote_granted,
-        last_log_id: response.last_log_id.as_ref().map(|id| raft::log_id_to_wire(raft::from_log_id::<W>(id))),
+        last_log_id: response.last_log_id.as_ref().map(|id| raft::log_id_to_wire(raft::from_log_id(id))),
     }
 }
 

@@ -2,7 +2,7 @@
 use corduroy_log::{
     ClusterId, Config, Consistency, Env, Limits, Log, LogError, NewRecord, NewTopic, NodeAddress, OpenError, Partition,
     Scope,
-    testing::{DiskCall, DiskError, Sim, SimWorld},
+    testing::{DiskCall, DiskError, Sim},
 };
 use futures::StreamExt as _;
 use std::time::Duration;
@@ -14,7 +14,7 @@ fn config() -> Config {
 }
 
 /// Opens the log and waits until it is ready and has the topic `order` with one partition.
-async fn open(config: Config, sim: Sim, env: Env<SimWorld>) -> Log<SimWorld> {
+async fn open(config: Config, sim: Sim, env: Env) -> Log {
     let log = Log::open(config, env).await.expect("the log opens");
     while !log.readiness().iter().all(|check| check.ok) {
         sim.sleep(Duration::from_millis(5)).await;
@@ -30,14 +30,14 @@ async fn open(config: Config, sim: Sim, env: Env<SimWorld>) -> Log<SimWorld> {
 }
 
 /// Runs a script on a fresh node.
-fn with_log<F>(script: impl FnOnce(Sim, Log<SimWorld>) -> F + Send + 'static)
+fn with_log<F>(script: impl FnOnce(Sim, Log) -> F + Send + 'static)
 where
     F: Future<Output = ()> + Send + 'static,
 {
     with_config(config(), script);
 }
 
-fn with_config<F>(config: Config, script: impl FnOnce(Sim, Log<SimWorld>) -> F + Send + 'static)
+fn with_config<F>(config: Config, script: impl FnOnce(Sim, Log) -> F + Send + 'static)
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -115,7 +115,7 @@ fn conditional_append_succeeds_only_at_expected_end() {
         // Rejected appends take no offset, also after a restart.
         let end = partition.applied_offset();
         assert_eq!(end, 2 + 1 + 8);
-        let read = |log: Log<SimWorld>| async move {
+        let read = |log: Log| async move {
             let partition = log.partition("order", 0).expect("hosted");
             partition.read(0, 1 << 20, u32::MAX, Consistency::Linearizable).await.expect("reads").records
         };
@@ -188,7 +188,7 @@ fn full_node_pipeline_answers_busy_for_all_partitions() {
         let partitions = [log.partition("pair", 0).unwrap(), log.partition("pair", 1).unwrap()];
         let one = || vec![NewRecord::new(vec![0; 1000])];
         let mut accepted = Vec::new();
-        let mut fill = |partition: &Partition<SimWorld>| {
+        let mut fill = |partition: &Partition| {
             loop {
                 match partition.submit(&one()) {
                     Ok(answer) => accepted.push(answer),

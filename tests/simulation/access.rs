@@ -1,7 +1,7 @@
 //! Access grants in a cluster, in virtual time.
 use corduroy_log::{
     AccessGrant, CLUSTER_TOPIC, Log, LogError,
-    testing::{Sim, SimCluster, SimWorld},
+    testing::{Sim, SimCluster},
 };
 use std::time::Duration;
 
@@ -19,9 +19,9 @@ fn node_without_a_link_to_the_leader_learns_of_changes() {
         let leader = cluster.await_leader(CLUSTER_TOPIC, 0).await;
         let far = leader % 3 + 1;
         sim.cut(leader, far);
-        let confirm = || cluster.on(far, async |log: Log<SimWorld>| log.confirm_access().await);
+        let confirm = || cluster.on(far, async |log: Log| log.confirm_access().await);
         assert_eq!(confirm().await.expect("the node runs"), Ok(()));
-        let change = async |log: Log<SimWorld>| log.grant_access(grant("ada", 1, "admin")).await;
+        let change = async |log: Log| log.grant_access(grant("ada", 1, "admin")).await;
         assert_eq!(cluster.on(leader, change).await.expect("the node runs"), Ok(()));
         assert_eq!(confirm().await.expect("the node runs"), Ok(()));
         assert!(cluster.log(far).expect("the node runs").access_grant("ada").is_some());
@@ -37,16 +37,15 @@ fn access_changes_on_any_node_see_earlier_ones() {
     sim.run(async {
         let cluster = SimCluster::new(&sim, 3);
         cluster.start().await;
-        let create = |node, token| {
-            cluster.on(node, async move |log: Log<SimWorld>| log.grant_access(grant("ada", token, "admin")).await)
-        };
+        let create =
+            |node, token| cluster.on(node, async move |log: Log| log.grant_access(grant("ada", token, "admin")).await);
         assert_eq!(create(1, 1).await.expect("the node runs"), Ok(()));
         let refused = create(2, 2).await.expect("the node runs");
         assert!(matches!(&refused, Err(LogError::Invalid(why)) if why.contains("\"ada\" is in use")), "{refused:?}");
         for (node, exists) in [(3, true), (1, false)] {
-            let revoke = async |log: Log<SimWorld>| log.revoke_access("ada").await;
+            let revoke = async |log: Log| log.revoke_access("ada").await;
             assert_eq!(cluster.on(node, revoke).await.expect("the node runs"), Ok(exists));
-            let change = async |log: Log<SimWorld>| log.change_access("ada", vec!["metrics".into()]).await;
+            let change = async |log: Log| log.change_access("ada", vec!["metrics".into()]).await;
             assert_eq!(cluster.on(2, change).await.expect("the node runs"), Ok(false), "it was revoked");
         }
     });

@@ -34,13 +34,12 @@ fn stamp(epoch: u32, sequence: u64) -> ProducerStamp {
 async fn produce(cluster: &SimCluster, node: NodeId, epoch: u32, sequence: u64, count: u64) -> Result<Ack, LogError> {
     let options = AppendOptions { producer: Some(stamp(epoch, sequence)), ..AppendOptions::default() };
     let append =
-        async move |log: Log<_>| log.partition("order", 0)?.append_with(&records(sequence, count), &options).await;
+        async move |log: Log| log.partition("order", 0)?.append_with(&records(sequence, count), &options).await;
     cluster.on(node, append).await.unwrap_or_else(|_| Err(LogError::UnknownOutcome("the node was killed".into())))
 }
 
 async fn values(cluster: &SimCluster, node: NodeId) -> Vec<String> {
-    let read =
-        async |log: Log<_>| log.partition("order", 0)?.read(0, u64::MAX, u32::MAX, Consistency::Linearizable).await;
+    let read = async |log: Log| log.partition("order", 0)?.read(0, u64::MAX, u32::MAX, Consistency::Linearizable).await;
     let read = loop {
         match cluster.on(node, read).await.unwrap() {
             Err(LogError::NotLeader { leader: None, .. }) => cluster.sim().sleep(10 * MS).await,
@@ -83,7 +82,7 @@ fn sequence_numbers_wrap_without_loss_or_duplicate() {
     for before_wrap in 1..8 {
         with_cluster(before_wrap, 3, |_, cluster| async move {
             let send = async |node: NodeId, firsts: &'static [u64]| {
-                let appends = async move |log: Log<_>| {
+                let appends = async move |log: Log| {
                     let partition = log.partition("order", 0).unwrap();
                     let submit = |first: u64| {
                         let producer =
@@ -219,7 +218,7 @@ fn one_of_several_appends_after_same_key_record_succeeds() {
     with_cluster(3, 3, |_, cluster| async move {
         let leader = cluster.await_leader("order", 0).await;
         let append = async |expected: Option<Offset>, value: &'static str| {
-            let work = async move |log: Log<_>| {
+            let work = async move |log: Log| {
                 log.partition("order", 0)?.append_if_key("a", expected, vec![NewRecord::new(value)]).await
             };
             cluster.on(leader, work).await.unwrap()
@@ -251,7 +250,7 @@ fn conditional_append_with_wrong_topic_or_key_is_refused() {
         cluster.create_topic(NewTopic::new("plain", 1)).await.unwrap();
         cluster.await_leader("plain", 0).await;
         let append = async |topic: &'static str, records: Vec<NewRecord>| {
-            let work = async move |log: Log<_>| log.partition(topic, 0)?.append_if_key("a", None, records).await;
+            let work = async move |log: Log| log.partition(topic, 0)?.append_if_key("a", None, records).await;
             cluster.on(1, work).await.unwrap().unwrap_err().to_string()
         };
         let refused = append("plain", vec![NewRecord::new("v")]).await;
@@ -270,9 +269,8 @@ fn new_keys_beyond_limit_are_refused_and_known_ones_accepted() {
         cluster.create_topic(NewTopic { key_index: true, ..NewTopic::new("order", 1) }).await.unwrap();
         cluster.await_leader("order", 0).await;
         let append = async |key: &'static str| {
-            let work = async move |log: Log<_>| {
-                log.partition("order", 0)?.append(vec![NewRecord::new("v").with_key(key)]).await
-            };
+            let work =
+                async move |log: Log| log.partition("order", 0)?.append(vec![NewRecord::new("v").with_key(key)]).await;
             cluster.on(1, work).await.unwrap()
         };
         for key in ["a", "b", "c", "a"] {
@@ -290,11 +288,11 @@ fn cursors_survive_failover_and_fence_replaced_consumers() {
         let leader = cluster.await_leader("order", 0).await;
         produce(&cluster, leader, 0, 0, 9).await.unwrap();
         let commit = async |node: NodeId, offset: Offset, fence: u64| {
-            let work = async move |log: Log<_>| log.partition("order", 0)?.commit_cursor("mail", offset, fence).await;
+            let work = async move |log: Log| log.partition("order", 0)?.commit_cursor("mail", offset, fence).await;
             cluster.on(node, work).await.unwrap()
         };
         let acquire = async |node: NodeId| {
-            let work = async |log: Log<_>| log.partition("order", 0)?.acquire_cursor("mail").await;
+            let work = async |log: Log| log.partition("order", 0)?.acquire_cursor("mail").await;
             cluster.on(node, work).await.unwrap().unwrap()
         };
         let Cursor { offset, fence, .. } = acquire(leader).await;
@@ -311,7 +309,7 @@ fn cursors_survive_failover_and_fence_replaced_consumers() {
         let follower = cluster.running().into_iter().find(|node| *node != next).unwrap();
         assert!(matches!(commit(follower, 5, 2).await, Err(LogError::NotLeader { .. })));
         commit(next, 5, 2).await.unwrap();
-        let fetch = async |log: Log<_>| {
+        let fetch = async |log: Log| {
             let partition = log.partition("order", 0)?;
             let one = partition.cursor("mail", Consistency::Linearizable).await?;
             assert_eq!(partition.cursor("none", Consistency::Stale).await?, None);
@@ -326,7 +324,7 @@ fn cursors_survive_failover_and_fence_replaced_consumers() {
 #[test]
 fn cursor_change_overtakes_queued_appends() {
     with_cluster(8, 1, |_, cluster| async move {
-        let overtaken = async |log: Log<_>| {
+        let overtaken = async |log: Log| {
             let order = log.partition("order", 0).unwrap();
             // An append that expects an end is a batch of its own.
             let submit = |end: Offset| {
@@ -350,7 +348,7 @@ fn session_read_waits_until_replica_has_own_writes() {
         let leader = cluster.await_leader("order", 0).await;
         let follower = cluster.running().into_iter().find(|node| *node != leader).unwrap();
         let read = async |node: NodeId, seen: Offset| {
-            let work = async move |log: Log<_>| {
+            let work = async move |log: Log| {
                 log.partition("order", 0)?.read(0, u64::MAX, u32::MAX, Consistency::Session(seen)).await
             };
             cluster.on(node, work).await.unwrap()
@@ -385,7 +383,7 @@ fn repeat_is_acknowledged_if_its_first_attempt_commits_late() {
         (1..=3).for_each(|node| sim.set_sync_delay(node, MS..=MS));
         // The leader notices the timeout after 200 ms.
         sim.sleep(80 * MS).await;
-        let submit_both = async |log: Log<_>| {
+        let submit_both = async |log: Log| {
             let partition = log.partition("order", 0).unwrap();
             let options = |sequence| AppendOptions { producer: Some(stamp(0, sequence)), expect: None };
             join_all([1, 2].map(|at| partition.submit_with(&records(at, 1), &options(at)).unwrap())).await

@@ -5,7 +5,8 @@ use crate::simulation::retention::{
 use corduroy_log::{
     AccessGrant, CommandBatch, Log, LogError, MemberState, NewRecord, NewTopic, NodeId, Offset, PartitionId, Timestamp,
     backup::{BackupError, RestoreSource, RestoreSummary},
-    testing::{Corruption, Sim, SimCluster, SimTasks, SimWorld},
+    testing::{Corruption, Sim, SimCluster},
+    world,
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{
@@ -40,7 +41,7 @@ fn largest_file(sim: &Sim) -> (PathBuf, u64) {
 /// Lets the listening service record that it has read these offsets.
 pub async fn listen(cluster: &SimCluster, source: PartitionId, read: Range<Offset>) {
     let leader = cluster.await_leader(LISTENER, 0).await;
-    let write = async move |log: Log<SimWorld>| {
+    let write = async move |log: Log| {
         let partition = log.partition(LISTENER, 0).unwrap();
         let mut writer = partition.command_writer(partition.await_leadership().await.unwrap()).await;
         let batch = CommandBatch { sources: [(source, read)].into(), time: partition.log_time(), ..Default::default() };
@@ -227,7 +228,7 @@ fn interrupted_backup_leaves_a_complete_one() {
             append(&cluster, TOPIC, 3..6).await;
             cluster.create_topic(NewTopic::new("later", 1)).await.unwrap();
             let copying = cluster.clone();
-            let copying = SimTasks::spawn(async move { copying.back_up(VAULT).await.is_ok() });
+            let copying = world::spawn(async move { copying.back_up(VAULT).await.is_ok() });
             sim.sleep(SECOND / 1000).await;
             sim.power_cut_at(VAULT, operations);
             let is_done = copying.await.unwrap();
@@ -253,7 +254,7 @@ fn restored_service_has_not_read_beyond_the_end_of_its_source() {
         cluster.create_topic(NewTopic::new(LISTENER, 1)).await.unwrap();
         let source = id_of(&cluster, TOPIC);
         let working = cluster.clone();
-        let work = SimTasks::spawn(async move {
+        let work = world::spawn(async move {
             for offset in 0..40 {
                 append(&working, TOPIC, offset..offset + 1).await;
                 listen(&working, source, offset..offset + 1).await;
@@ -349,8 +350,7 @@ fn restored_uncommitted_record_does_not_count_as_read() {
         sim.sleep(SECOND).await;
         let leader = cluster.await_leader(TOPIC, 0).await;
         cluster.nodes().into_iter().filter(|node| *node != leader).for_each(|node| cluster.pause(node));
-        let write =
-            async |log: Log<SimWorld>| log.partition(TOPIC, 0).unwrap().append(vec![NewRecord::new("lost")]).await;
+        let write = async |log: Log| log.partition(TOPIC, 0).unwrap().append(vec![NewRecord::new("lost")]).await;
         assert!(cluster.on(leader, write).await.unwrap().is_err());
         cluster.nodes().into_iter().for_each(|node| cluster.power_cut(node));
 

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use corduroy_log::{
     CommandBatch, CommittedEntry, ContentError, Log, LogError, Machine, MachineFactory, MachineImage, NewRecord,
     NewTopic, NodeId, PartitionId, Table, Term, WriteOutcome,
-    testing::{Sim, SimCluster, SimTasks, SimWorld, rounds},
+    testing::{Sim, SimCluster, rounds},
+    world,
 };
 use openraft_rt::AsyncRuntime;
 use std::{
@@ -122,7 +123,7 @@ struct Counters {
 }
 
 /// Runs an executor on a node, in every term that the node leads.
-async fn executor(sim: Sim, log: Log<SimWorld>, replicas: Replicas, counters: Arc<Counters>, seed: u64) {
+async fn executor(sim: Sim, log: Log, replicas: Replicas, counters: Arc<Counters>, seed: u64) {
     loop {
         // Short, so that the other executor of node 2 may have a batch in flight. Then the next batch is rejected.
         sim.sleep(MS).await;
@@ -137,7 +138,7 @@ async fn executor(sim: Sim, log: Log<SimWorld>, replicas: Replicas, counters: Ar
         let mut head = replica.get();
         let (sender, mut events) = mpsc::channel(2);
         let mut subscription = log.subscribe(ORDERS, 0, from).unwrap();
-        drop(SimTasks::spawn(async move {
+        drop(world::spawn(async move {
             while let Ok(batches) = subscription.next_batches().await {
                 if sender.send(batches).await.is_err() {
                     return;
@@ -147,7 +148,7 @@ async fn executor(sim: Sim, log: Log<SimWorld>, replicas: Replicas, counters: Ar
         let mut answers = VecDeque::new();
         let mut whole = true;
         while whole && ledger.leader_term() == Some(term) {
-            let batches = match SimTasks::timeout(50 * MS, events.recv()).await {
+            let batches = match world::timeout(50 * MS, events.recv()).await {
                 Ok(Some(batches)) => batches,
                 Ok(None) => break,
                 Err(_) => {
@@ -297,7 +298,7 @@ fn every_order_is_counted_once_under_changing_leaders() {
             let shop = Shop::open(&sim, seed).await;
             let stop = Arc::new(AtomicBool::new(false));
             let placed = Arc::default();
-            let customers = SimTasks::spawn(place_orders(shop.cluster.clone(), stop.clone(), placed));
+            let customers = world::spawn(place_orders(shop.cluster.clone(), stop.clone(), placed));
             sim.sleep(SECOND).await;
             for round in 0..6 {
                 let leader = shop.cluster.await_leader(LEDGER, 0).await;
@@ -329,7 +330,7 @@ fn every_order_is_counted_once_under_changing_leaders() {
             }
             stop.store(true, Ordering::Relaxed);
             let mut customers = std::pin::pin!(customers);
-            SimTasks::timeout(60 * SECOND, &mut customers).await.unwrap().unwrap();
+            world::timeout(60 * SECOND, &mut customers).await.unwrap().unwrap();
             shop.cluster.ready().await;
             let leader = shop.cluster.await_leader(ORDERS, 0).await;
             let orders = shop.cluster.on(leader, async |log| {
@@ -447,11 +448,11 @@ fn command_batch_is_written_while_clients_are_refused_as_busy() {
         let written = cluster.on(leader, async |log| {
             let ledger = log.partition(LEDGER, 0)?;
             let large = || vec![NewRecord::new(vec![0; 6 << 10])];
-            let first = SimTasks::spawn({
+            let first = world::spawn({
                 let ledger = ledger.clone();
                 async move { ledger.append(large()).await }
             });
-            SimTasks::sleep(MS).await;
+            world::sleep(MS).await;
             let refused = ledger.append(large()).await;
             assert!(matches!(refused, Err(LogError::Busy { .. })), "{refused:?}");
             let mut writer = ledger.command_writer(ledger.await_leadership().await.unwrap()).await;

@@ -12,7 +12,7 @@ use corduroy_log::{
     AppendOptions, CommandBatch, CommittedEntry, Consistency, ContentError, Expect, Log, LogError, Machine,
     MachineFactory, MachineImage, NewRecord, NewTopic, NodeId, Offset, Retention, Table,
     offline::{DumpEnd, dump},
-    testing::{Corruption, Probe, Sim, SimCluster, SimWorld},
+    testing::{Corruption, Probe, Sim, SimCluster},
 };
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ const COMMITTED: u64 = 200_000;
 /// Moves a cursor back and forth, as any reader may. It ends at 1, if there is a record.
 async fn commit(cluster: &SimCluster, topic: &'static str) {
     let leader = cluster.await_leader(topic, 0).await;
-    let commit = async move |log: Log<SimWorld>| {
+    let commit = async move |log: Log| {
         let end = log.partition(topic, 0).unwrap().applied_offset();
         for turn in 0..50 {
             log.commit_cursor(topic, 0, "reader", end.min(turn % 2), 0, &format!("{turn:4000}")).await.unwrap();
@@ -38,7 +38,7 @@ async fn commit(cluster: &SimCluster, topic: &'static str) {
 /// Sends appends that are written and then rejected, for both kinds of conditions.
 async fn refuse(cluster: &SimCluster, topic: &'static str) {
     let leader = cluster.await_leader(topic, 0).await;
-    let refuse = async move |log: Log<SimWorld>| {
+    let refuse = async move |log: Log| {
         let partition = log.partition(topic, 0).unwrap();
         for _ in 0..25 {
             let wrong_end = AppendOptions { producer: None, expect: Some(Expect::End(999)) };
@@ -71,7 +71,7 @@ async fn compact(cluster: &SimCluster, topic: &'static str) {
 /// Checks the reads by offset, key and time of a replica with the records `0..end`, and its cursor.
 async fn check_reads(cluster: &SimCluster, node: NodeId, end: Offset) {
     assert_eq!(check_records(cluster, node, TOPIC, end).await, 0);
-    let look_up = async move |log: Log<SimWorld>| {
+    let look_up = async move |log: Log| {
         let partition = log.partition(TOPIC, 0).unwrap();
         let mut subscription = log.subscribe(TOPIC, 0, 0).unwrap();
         let mut records = Vec::new();
@@ -230,7 +230,7 @@ fn damage_record(sim: &Sim, node: NodeId, offset: Offset) {
 }
 
 async fn read_all(cluster: &SimCluster, node: NodeId) -> Result<usize, LogError> {
-    let read = async |log: Log<SimWorld>| log.partition(TOPIC, 0)?.read(0, u64::MAX, 99, Consistency::Stale).await;
+    let read = async |log: Log| log.partition(TOPIC, 0)?.read(0, u64::MAX, 99, Consistency::Stale).await;
     Ok(cluster.on(node, read).await.unwrap()?.records.len())
 }
 
@@ -321,7 +321,7 @@ async fn restore_damaged(cluster: &SimCluster) -> (SimCluster, String) {
 }
 
 async fn cursor_offset(cluster: &SimCluster, node: NodeId, topic: &'static str) -> Option<Offset> {
-    let read = async move |log: Log<SimWorld>| log.cursor(topic, 0, "reader", Consistency::Linearizable).await;
+    let read = async move |log: Log| log.cursor(topic, 0, "reader", Consistency::Linearizable).await;
     cluster.on(node, read).await.unwrap().unwrap().map(|cursor| cursor.offset)
 }
 
@@ -428,7 +428,7 @@ fn commits_after_the_base_of_a_listener_are_restored() {
         append(&cluster, LISTENER, 0..3).await;
         listen(&cluster, id_of(&cluster, TOPIC), 0..3).await;
         compact(&cluster, LISTENER).await;
-        let commit = async |log: Log<SimWorld>| log.commit_cursor(LISTENER, 0, "reader", 3, 0, "").await;
+        let commit = async |log: Log| log.commit_cursor(LISTENER, 0, "reader", 3, 0, "").await;
         cluster.on(1, commit).await.unwrap().unwrap();
 
         let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
@@ -446,7 +446,7 @@ fn shorter_retention_frees_a_disk_that_is_full_beside_an_archive() {
         compact(&cluster, TOPIC).await;
         cluster.create_topic(NewTopic::new("bulk", 1)).await.unwrap();
         sim.set_disk_capacity(1, Some(sim.disk_used(1) + 900_000));
-        let fill = async |log: Log<SimWorld>| while log.append_to("bulk", 0, vec![record(0)]).await.is_ok() {};
+        let fill = async |log: Log| while log.append_to("bulk", 0, vec![record(0)]).await.is_ok() {};
         cluster.on(1, fill).await.unwrap();
 
         let retention = Retention { bytes: Some(350_000), age: None };
@@ -519,7 +519,7 @@ async fn start_service(sim: &Sim, nodes: u64, retention: Retention) -> (SimClust
 /// Writes a command batch with an event, and others that have only the answer to a refused command.
 async fn decide(cluster: &SimCluster, refused: u8) {
     let leader = cluster.await_leader(SERVICE, 0).await;
-    let write = async move |log: Log<SimWorld>| {
+    let write = async move |log: Log| {
         let partition = log.partition(SERVICE, 0).unwrap();
         let mut writer = partition.command_writer(partition.await_leadership().await.unwrap()).await;
         for number in 0..=refused {
@@ -568,7 +568,7 @@ fn rebuild_after_compaction(retention: Retention, refused: u8) {
         // Node 3 gets the base of the leader, and node 2 has its own.
         update(3).await;
         update(2).await;
-        let history = async |log: Log<SimWorld>| {
+        let history = async |log: Log| {
             let partition = log.partition(SERVICE, 0).unwrap();
             let batches = partition.command_batches(partition.applied_indexes().start, u64::MAX).await.unwrap();
             assert_eq!(partition.effects(batches[1].0).await.unwrap().len(), 4000);

@@ -2,8 +2,9 @@
 //! that no acknowledged record is lost.
 use corduroy_log::{
     Config, Consistency, Halt, Limits, LogError, NewRecord, NewTopic, NodeId,
-    testing::{Sim, SimCluster, SimTasks, rounds},
+    testing::{Sim, SimCluster, rounds},
     wal::Space,
+    world,
 };
 use openraft_rt::AsyncRuntime;
 use std::{
@@ -62,7 +63,7 @@ impl LoadedCluster {
         cluster.create_topic(new).await.unwrap();
         let loaded = Arc::new(LoadedCluster { cluster, answers: Mutex::default(), stop: AtomicBool::new(false) });
         for partition in 0..PARTITIONS {
-            drop(SimTasks::spawn(loaded.clone().client(partition)));
+            drop(world::spawn(loaded.clone().client(partition)));
         }
         loaded.progress().await;
         loaded

@@ -2,7 +2,8 @@
 //! next, and how soon.
 use corduroy_log::{
     CLUSTER_TOPIC, Config, Consistency, LogError, NewRecord, NewTopic, NodeId,
-    testing::{Sim, SimCluster, SimLink, SimTasks, rounds},
+    testing::{Sim, SimCluster, SimLink, rounds},
+    world,
 };
 use openraft_rt::AsyncRuntime;
 use std::{
@@ -56,7 +57,7 @@ impl LoadedCluster {
 
         let loaded = Arc::new(LoadedCluster { cluster, pause, gaps: Mutex::default(), stop: AtomicBool::new(false) });
         for partition in 0..PARTITIONS {
-            drop(SimTasks::spawn(loaded.clone().client(partition)));
+            drop(world::spawn(loaded.clone().client(partition)));
         }
         // Every partition gets its first records.
         sim.sleep(30 * PAUSE).await;
@@ -100,7 +101,7 @@ impl LoadedCluster {
             .cluster
             .on(leader, async move |log| log.partition(TOPIC, partition)?.append(vec![NewRecord::new("x")]).await);
         // A suspended node does not answer.
-        matches!(SimTasks::timeout(20 * MS, appended).await, Ok(Ok(Ok(_))))
+        matches!(world::timeout(20 * MS, appended).await, Ok(Ok(Ok(_))))
     }
 
     /// Leader and term of each partition, according to the leader with the highest term.

@@ -3,7 +3,7 @@ use bytes::Bytes;
 use corduroy_log::{
     AppendOptions, CLUSTER_TOPIC, Config, Consistency, Expect, Log, LogError, NewRecord, NewTopic, NodeId, Offset,
     ProducerId, ProducerStamp, Scope,
-    testing::{Sim, SimCluster, SimWorld},
+    testing::{Sim, SimCluster},
 };
 use futures::future;
 use std::{collections::BTreeMap, time::Duration};
@@ -14,7 +14,7 @@ const CALLERS: u32 = 4;
 const APPENDS: u32 = 20;
 
 /// Appends from several callers. Returns the records with their acknowledged offsets.
-async fn append_all(log: Log<SimWorld>, name: String) -> Vec<(Offset, Bytes)> {
+async fn append_all(log: Log, name: String) -> Vec<(Offset, Bytes)> {
     let log = &log;
     let name = &name;
     let appends = |caller: u32| async move {
@@ -58,7 +58,7 @@ fn append_on_any_node_is_stored_once_when_leader_is_killed() {
                 cluster.restart(leader).await.unwrap();
                 cluster.ready().await;
             }
-            let read = cluster.on(replicas[0], async |log: Log<SimWorld>| {
+            let read = cluster.on(replicas[0], async |log: Log| {
                 log.partition(TOPIC, 0)?.read(0, u64::MAX, u32::MAX, Consistency::Linearizable).await
             });
             let stored = read.await.expect("the node runs").unwrap().records.into_iter();
@@ -72,7 +72,7 @@ fn append_on_any_node_is_stored_once_when_leader_is_killed() {
             cluster.kill(leader);
             sim.sleep(Duration::from_millis(100)).await;
             let began = sim.elapsed();
-            let append = async |log: Log<SimWorld>| log.append(TOPIC, vec![NewRecord::new("late")]).await;
+            let append = async |log: Log| log.append(TOPIC, vec![NewRecord::new("late")]).await;
             let refused = cluster.on(remote, append).await.expect("the node runs");
             assert!(matches!(refused, Err(LogError::Unavailable(_) | LogError::NotLeader { .. })), "{refused:?}");
             let waited = (sim.elapsed() - began).as_secs_f64();
@@ -90,7 +90,7 @@ fn node_without_replica_remembers_the_leader() {
         let replicas = cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap().partitions.remove(0);
         let remote = cluster.nodes().into_iter().find(|node| !replicas.contains(node)).expect("three of four");
         let append = async || {
-            let append = async |log: Log<SimWorld>| log.append(TOPIC, vec![NewRecord::new("placed")]).await;
+            let append = async |log: Log| log.append(TOPIC, vec![NewRecord::new("placed")]).await;
             cluster.on(remote, append).await.expect("the node runs").expect("a majority runs")
         };
         // The first append has to find out that this replica does not answer.
@@ -113,7 +113,7 @@ fn one_of_several_nodes_appends_at_an_expected_end() {
         for end in 0..3 {
             let append = |node: NodeId| {
                 let records = vec![NewRecord::new("placed")];
-                cluster.on(node, async move |log: Log<SimWorld>| log.append_if(TOPIC, 0, end, records).await)
+                cluster.on(node, async move |log: Log| log.append_if(TOPIC, 0, end, records).await)
             };
             let outcomes = future::join_all(cluster.nodes().into_iter().map(append)).await.into_iter();
             let appended = outcomes.filter_map(|outcome| outcome.expect("the node runs").ok());
@@ -126,7 +126,7 @@ fn one_of_several_nodes_appends_at_an_expected_end() {
 async fn error_on_all_nodes(cluster: &SimCluster, end: Option<Offset>, records: Vec<NewRecord>) -> LogError {
     let append = |node: NodeId| {
         let records = records.clone();
-        cluster.on(node, async move |log: Log<SimWorld>| match end {
+        cluster.on(node, async move |log: Log| match end {
             Some(end) => log.append_if(TOPIC, 0, end, records).await,
             None => log.append(TOPIC, records).await,
         })
@@ -172,7 +172,7 @@ fn append_has_the_same_errors_on_every_node() {
         let leader = cluster.await_leader(TOPIC, 0).await;
         let others = || cluster.nodes().into_iter().filter(|node| *node != leader);
         others().for_each(|node| sim.set_sync_delay(node, Duration::from_millis(1500)..=Duration::from_millis(1500)));
-        let submit = async move |log: Log<SimWorld>| log.partition(TOPIC, 0)?.submit(&[record(6_000)]).map(drop);
+        let submit = async move |log: Log| log.partition(TOPIC, 0)?.submit(&[record(6_000)]).map(drop);
         cluster.on(leader, submit).await.expect("the node runs").unwrap();
         let error = error_on_all_nodes(&cluster, None, vec![record(1)]).await;
         assert!(matches!(error, LogError::Busy { scope: Scope::Partition, .. }), "{error:?}");
@@ -196,7 +196,7 @@ fn topic_is_created_although_the_answer_is_lost() {
         let leader = cluster.await_leader(CLUSTER_TOPIC, 0).await;
         let follower = cluster.nodes().into_iter().find(|node| *node != leader).expect("two follow");
         sim.cut_one_way(leader, follower);
-        let create = async |log: Log<SimWorld>| log.create_topic(NewTopic::new(TOPIC, 1)).await;
+        let create = async |log: Log| log.create_topic(NewTopic::new(TOPIC, 1)).await;
         let created = cluster.on(follower, create);
         sim.sleep(Duration::from_millis(5)).await;
         sim.reset(leader, follower);
@@ -213,7 +213,7 @@ fn topic_creation_on_isolated_leader_has_unknown_outcome() {
         cluster.start().await;
         let leader = cluster.await_leader(CLUSTER_TOPIC, 0).await;
         cluster.nodes().into_iter().filter(|node| *node != leader).for_each(|node| sim.cut(leader, node));
-        let create = async |log: Log<SimWorld>| log.create_topic(NewTopic::new(TOPIC, 1)).await;
+        let create = async |log: Log| log.create_topic(NewTopic::new(TOPIC, 1)).await;
         let created = cluster.on(leader, create).await.expect("the node runs");
         assert!(matches!(created, Err(LogError::UnknownOutcome(_))), "it may be created later: {created:?}");
     });
@@ -228,7 +228,7 @@ fn keys_select_the_partition_and_must_agree() {
         cluster.create_topic(NewTopic::new(TOPIC, 12)).await.unwrap();
         let append = |topic: &'static str, keys: &[&'static str]| {
             let records = keys.iter().map(|key| NewRecord::new("placed").with_key(*key)).collect();
-            cluster.on(1, async move |log: Log<SimWorld>| log.append(topic, records).await)
+            cluster.on(1, async move |log: Log| log.append(topic, records).await)
         };
         let appended = append(TOPIC, &["customer-7", "customer-6"]).await.expect("the node runs").unwrap();
         assert_eq!((appended.partition, appended.first_offset, appended.count), (7, 0, 2));
@@ -268,7 +268,7 @@ fn node_without_a_replica_knows_the_leader() {
 /// Of four nodes, one leads, two follow, and one has no replica.
 #[test]
 fn conditions_stamps_and_cursors_work_alike_on_any_node() {
-    let script = async |log: Log<SimWorld>| {
+    let script = async |log: Log| {
         let name = log.node().to_string();
         let records = [NewRecord::new("placed").with_key(name.clone())];
         let producer = ProducerId([log.node() as u8; 16]);

@@ -1,7 +1,8 @@
 //! Effects of a partition with a very high load on the others, in virtual time.
 use corduroy_log::{
     Config, NewRecord, NewTopic, NodeId,
-    testing::{Sim, SimCluster, SimTasks},
+    testing::{Sim, SimCluster},
+    world,
 };
 use openraft_rt::AsyncRuntime;
 use std::{
@@ -62,7 +63,7 @@ impl LoadedCluster {
             match submitted.await.unwrap() {
                 Ok(answer) => {
                     let loaded = self.clone();
-                    drop(SimTasks::spawn(async move {
+                    drop(world::spawn(async move {
                         if answer.await.is_ok() {
                             loaded.flooded.fetch_add(60 << 10, Ordering::Relaxed);
                         }
@@ -96,12 +97,12 @@ fn overloaded_partition_delays_others_only_by_its_in_flight_limit() {
             let stop = AtomicBool::new(false);
             let loaded = Arc::new(LoadedCluster { cluster, latencies, flooded, stop });
             for partition in (0..PARTITIONS).filter(|partition| *partition != HOT) {
-                drop(SimTasks::spawn(loaded.clone().trickle(partition)));
+                drop(world::spawn(loaded.clone().trickle(partition)));
             }
             sim.sleep(SECOND).await;
             let alone = loaded.percentiles();
             let leader = loaded.cluster.await_leader(TOPIC, HOT).await;
-            drop(SimTasks::spawn(loaded.clone().flood(leader)));
+            drop(world::spawn(loaded.clone().flood(leader)));
             sim.sleep(SECOND).await;
             loaded.percentiles();
             loaded.flooded.store(0, Ordering::Relaxed);

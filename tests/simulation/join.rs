@@ -2,8 +2,8 @@
 use corduroy_log::{
     CLUSTER_TOPIC, ClusterId, Consistency, Halt, JoinRequest, Log, NewRecord, NewTopic, NodeAddress, NodeId, join,
     saved_address,
-    testing::{Probe, Sim, SimCluster, SimWorld, rounds},
-    world::World,
+    testing::{Probe, Sim, SimCluster, rounds},
+    world,
 };
 use std::{path::Path, time::Duration};
 
@@ -57,7 +57,7 @@ fn joined_node_gets_next_id_and_partitions_of_new_topics() {
         for machine in cluster.nodes() {
             assert_eq!(members(&cluster, machine), [1, 2, 3, 4], "on machine {machine}");
         }
-        let saved = saved_address(&sim.env(7).disk, Path::new("/data")).unwrap();
+        let saved = saved_address(&*sim.env(7).disk, Path::new("/data")).unwrap();
         assert_eq!(saved, Some(NodeAddress::new(4, "node-7")));
     });
 }
@@ -101,9 +101,8 @@ fn wiped_machine_replaces_its_old_node() {
         assert_eq!(cluster.join(3).await.unwrap(), 4);
         wait(&sim, "the removal of node 3", || members(&cluster, 1) == [1, 2, 4]).await;
         cluster.ready().await;
-        let read = cluster.on(3, async |log: Log<SimWorld>| {
-            log.partition("order", 0)?.read(0, 1 << 20, 10, Consistency::Linearizable).await
-        });
+        let read = cluster
+            .on(3, async |log: Log| log.partition("order", 0)?.read(0, 1 << 20, 10, Consistency::Linearizable).await);
         assert_eq!(read.await.expect("the node runs").unwrap().records.len(), 1);
     });
 }
@@ -129,7 +128,7 @@ fn removed_node_halts_whenever_it_comes_back() {
         cluster.join(4).await.unwrap();
         cluster.ready().await;
         cluster.kill(3);
-        let removed = cluster.on(1, async |log: Log<SimWorld>| log.remove_node(3).await);
+        let removed = cluster.on(1, async |log: Log| log.remove_node(3).await);
         removed.await.expect("the node runs").expect("three others are left");
         wait(&sim, "the removal of node 3", || members(&cluster, 1) == [1, 2, 4]).await;
         for _ in 0..2 {
@@ -172,7 +171,7 @@ fn newcomer_without_majority_is_told_which_nodes_to_start() {
         let waiting = sim.spawn_on(4, async move {
             let mut reports = Vec::new();
             let joining = join(request("node-1", "node-4", "node-4"), &env, |why| reports.push(why.to_owned()));
-            assert!(SimWorld::timeout(Duration::from_secs(40), joining).await.is_err());
+            assert!(world::timeout(Duration::from_secs(40), joining).await.is_err());
             reports
         });
         let reports = waiting.await.expect("it ends");

@@ -6,7 +6,7 @@ use crate::simulation::{
 use corduroy_log::{
     CLUSTER_TOPIC, Log, LogError, NewRecord, NewTopic, NodeId, Retention, RetentionDelay,
     backup::RestoreSource,
-    testing::{Sim, SimCluster, SimLink, SimWorld},
+    testing::{Sim, SimCluster, SimLink},
     world::Clock as _,
 };
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn commits_and_refusals_do_not_shorten_a_retention() {
             cluster.append(TOPIC, 0, vec![NewRecord::new(vec![0; 100])]).await.unwrap();
         }
 
-        let bookkeeping = async |log: Log<SimWorld>| {
+        let bookkeeping = async |log: Log| {
             for offset in 0..100 {
                 log.commit_cursor(TOPIC, 0, "reader", offset, 0, &"x".repeat(200)).await.unwrap();
                 let refused = log.partition(TOPIC, 0).unwrap().append_if(999, vec![record(0)]).await;
@@ -53,22 +53,21 @@ fn idle_consumer_writes_nothing() {
         let cluster = start(&sim, 4, NewTopic::new(TOPIC, 1)).await;
         append(&cluster, TOPIC, 0..3).await;
         let leader = cluster.await_leader(TOPIC, 0).await;
-        let commit = async |log: Log<SimWorld>| log.commit_cursor(TOPIC, 0, "reader", 3, 7, "host").await.unwrap();
+        let commit = async |log: Log| log.commit_cursor(TOPIC, 0, "reader", 3, 7, "host").await.unwrap();
         let first = cluster.on(leader, commit).await.unwrap();
         sim.sleep(SECOND).await;
         let before = log_bytes(&cluster, leader);
 
         for node in cluster.nodes() {
             assert_eq!(cluster.on(node, commit).await.unwrap(), first);
-            let without_effect = async |log: Log<SimWorld>| {
+            let without_effect = async |log: Log| {
                 log.commit_cursor(TOPIC, 0, "reader", 2, 6, "").await.expect_err("it is fenced");
                 log.commit_cursor(TOPIC, 0, "reader", 4, 7, "").await.expect_err("it is beyond the end");
                 log.delete_cursor(TOPIC, 0, "unknown").await.unwrap();
             };
             cluster.on(node, without_effect).await.unwrap();
         }
-        let direct =
-            async |log: Log<SimWorld>| log.partition(TOPIC, 0)?.commit_cursor_with("reader", 3, 7, "host").await;
+        let direct = async |log: Log| log.partition(TOPIC, 0)?.commit_cursor_with("reader", 3, 7, "host").await;
         assert_eq!(cluster.on(leader, direct).await.unwrap(), Ok(first));
         assert_eq!(log_bytes(&cluster, leader), before);
     });
@@ -81,7 +80,7 @@ fn deposed_leader_acknowledges_no_commit_from_its_old_cursors() {
         let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
         append(&cluster, TOPIC, 0..3).await;
         let leader = cluster.await_leader(TOPIC, 0).await;
-        let commit = async |log: Log<SimWorld>| log.partition(TOPIC, 0)?.commit_cursor("reader", 1, 0).await;
+        let commit = async |log: Log| log.partition(TOPIC, 0)?.commit_cursor("reader", 1, 0).await;
         cluster.on(leader, commit).await.unwrap().unwrap();
 
         cluster.nodes().into_iter().filter(|node| *node != leader).for_each(|node| sim.cut(leader, node));
@@ -100,7 +99,7 @@ fn late_attempt_does_not_undo_a_later_commit() {
         let follower = cluster.nodes().into_iter().find(|node| *node != leader).unwrap();
         sim.set_link(follower, leader, SimLink { late_percent: 100, ..SimLink::default() });
 
-        let first = async |log: Log<SimWorld>| {
+        let first = async |log: Log| {
             log.commit_cursor(TOPIC, 0, "moved", 1, 0, "").await?;
             log.commit_cursor(TOPIC, 0, "deleted", 1, 0, "").await?;
             log.commit_cursor(TOPIC, 0, "idle", 1, 0, "").await?;
@@ -111,7 +110,7 @@ fn late_attempt_does_not_undo_a_later_commit() {
         };
         cluster.on(follower, first).await.unwrap().unwrap();
         append(&cluster, TOPIC, 9..10).await;
-        let second = async |log: Log<SimWorld>| {
+        let second = async |log: Log| {
             for name in ["moved", "deleted", "idle", "unknown", "refused"] {
                 log.commit_cursor(TOPIC, 0, name, 9, 0, "").await.unwrap();
             }
@@ -121,7 +120,7 @@ fn late_attempt_does_not_undo_a_later_commit() {
         let repeated = sim.link_stats(follower, leader).late;
         sim.sleep(4 * SECOND).await;
         assert!(sim.link_stats(follower, leader).late >= repeated + 4, "the requests came too early");
-        let list = async |log: Log<SimWorld>| log.cursors(TOPIC, 0, "", 9, Default::default()).await.unwrap();
+        let list = async |log: Log| log.cursors(TOPIC, 0, "", 9, Default::default()).await.unwrap();
         let cursors = cluster.on(leader, list).await.unwrap();
         assert!(cursors.len() == 5 && cursors.iter().all(|(_, cursor)| cursor.offset == 9), "{cursors:?}");
     });
@@ -151,7 +150,7 @@ fn delayed_request_does_not_undo_a_commit_at_another_node() {
             };
             let other = *replicas.iter().find(|node| **node != delayed).unwrap();
             let commit_all = |offset| {
-                cluster.on(other, async move |log: Log<SimWorld>| {
+                cluster.on(other, async move |log: Log| {
                     for name in ["forward", "back", "deleted"] {
                         log.commit_cursor(TOPIC, 0, name, offset, 0, "").await.unwrap();
                     }
@@ -162,7 +161,7 @@ fn delayed_request_does_not_undo_a_commit_at_another_node() {
 
             let others = || cluster.nodes().into_iter().filter(|node| *node != delayed);
             others().for_each(|node| sim.cut(delayed, node));
-            let requests = cluster.on(delayed, async |log: Log<SimWorld>| {
+            let requests = cluster.on(delayed, async |log: Log| {
                 let commit = async |name, offset| log.commit_cursor(TOPIC, 0, name, offset, 0, "").await.map(drop);
                 futures::join!(commit("forward", 4), commit("back", 1), log.delete_cursor(TOPIC, 0, "deleted"))
             });
@@ -176,7 +175,7 @@ fn delayed_request_does_not_undo_a_commit_at_another_node() {
                 |result: Result<_, LogError>| result.is_err_and(|error| error.to_string().contains("request waited"));
             assert_eq!(<[_; 3]>::from(results.unwrap()).map(is_refused), [later_offset > 4, true, true]);
 
-            let rewind = async move |log: Log<SimWorld>| {
+            let rewind = async move |log: Log| {
                 let cursors = log.cursors(TOPIC, 0, "", 9, Default::default()).await.unwrap();
                 assert!(
                     cursors.len() == 3 && cursors.iter().all(|(_, cursor)| cursor.offset >= later_offset),
@@ -198,7 +197,7 @@ fn delayed_request_undoes_no_rewind_and_no_longer_retention() {
         let leaders = [cluster.await_leader(TOPIC, 0).await, cluster.await_leader(CLUSTER_TOPIC, 0).await];
         let delayed = cluster.nodes().into_iter().find(|node| !leaders.contains(node)).unwrap();
         let change = |node, offset, retention| {
-            cluster.on(node, async move |log: Log<SimWorld>| {
+            cluster.on(node, async move |log: Log| {
                 let commit = log.commit_cursor(TOPIC, 0, "reader", offset, 0, "");
                 let (committed, altered) = futures::join!(commit, log.set_retention(TOPIC, retention));
                 [committed.map(drop), altered.map(drop)]
@@ -218,7 +217,7 @@ fn delayed_request_undoes_no_rewind_and_no_longer_retention() {
             assert!(result.as_ref().is_err_and(|error| error.to_string().contains("request waited")), "{result:?}");
         }
         sim.sleep(10 * SECOND).await;
-        let read = async |log: Log<SimWorld>| log.cursor(TOPIC, 0, "reader", Default::default()).await.unwrap();
+        let read = async |log: Log| log.cursor(TOPIC, 0, "reader", Default::default()).await.unwrap();
         assert_eq!(cluster.on(delayed, read).await.unwrap().unwrap().offset, 1);
         assert_eq!(bounds(&cluster, delayed, TOPIC), 0..9);
     });
@@ -283,7 +282,7 @@ fn cursor_with_the_highest_fence_cannot_be_acquired() {
     let sim = Sim::seed(1);
     sim.run(async {
         let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
-        let acquire = async |log: Log<SimWorld>| {
+        let acquire = async |log: Log| {
             log.commit_cursor(TOPIC, 0, "reader", 0, u64::MAX, "").await?;
             log.partition(TOPIC, 0)?.acquire_cursor("reader").await
         };
@@ -299,14 +298,14 @@ fn consumer_commits_on_a_low_disk() {
         sim.set_disk_capacity(1, Some(2_000_000));
         let end = fill_disk(&cluster).await;
 
-        let drain = async move |log: Log<SimWorld>| {
+        let drain = async move |log: Log| {
             let partition = log.partition(TOPIC, 0)?;
             let fence = partition.acquire_cursor("reader").await?.fence;
             log.commit_cursor(TOPIC, 0, "reader", end, fence, "").await?;
             partition.append(vec![record(end)]).await
         };
         assert!(matches!(cluster.on(1, drain).await.unwrap(), Err(LogError::Full { .. })));
-        let read = async |log: Log<SimWorld>| log.cursor(TOPIC, 0, "reader", Default::default()).await;
+        let read = async |log: Log| log.cursor(TOPIC, 0, "reader", Default::default()).await;
         assert_eq!(cluster.on(1, read).await.unwrap().unwrap().map(|cursor| cursor.offset), Some(end));
     });
 }

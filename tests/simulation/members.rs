@@ -2,7 +2,8 @@
 //! the plans themselves.
 use corduroy_log::{
     CLUSTER_TOPIC, Consistency, Log, NewRecord, NewTopic, NodeId, Offset, PartitionId,
-    testing::{Probe, Sim, SimCluster, SimLink, SimTasks, SimWorld, rounds},
+    testing::{Probe, Sim, SimCluster, SimLink, rounds},
+    world,
 };
 use corduroy_proto::v1::{ClusterEvent, PartitionPlanned, cluster_event::Event};
 use futures::future::{join, join_all, pending, select};
@@ -142,7 +143,7 @@ impl Group {
                 .cluster
                 .on(*node, async move |log| log.partition(TOPIC, partition)?.append(vec![NewRecord::new(value)]).await);
             // Without a majority there is no answer.
-            if let Ok(Ok(Ok(_))) = SimTasks::timeout(SECOND, appended).await {
+            if let Ok(Ok(Ok(_))) = world::timeout(SECOND, appended).await {
                 return true;
             }
         }
@@ -430,7 +431,7 @@ fn wiped_nodes_never_outvote_the_last_copy() {
             }
             let appended = cluster
                 .on(1, async |log| log.partition(TOPIC, 0)?.append(vec![NewRecord::new("without majority")]).await);
-            let outcome = SimTasks::timeout(SECOND, appended).await;
+            let outcome = world::timeout(SECOND, appended).await;
             assert!(!matches!(outcome, Ok(Ok(Ok(_)))), "new nodes: {are_new}: a record was accepted");
             assert_eq!(read_at(&cluster, 0, 1, Consistency::Stale).await, ["before"], "new nodes: {are_new}");
         });
@@ -453,7 +454,7 @@ fn wiped_node_waits_until_an_old_disk_is_back() {
         let (joined, ()) = join(cluster.join(2), return_later).await;
         assert_eq!(joined.unwrap(), 4);
         let has_left = || {
-            let ids = |log: Log<SimWorld>| log.members().iter().map(|member| member.address.id).collect::<Vec<_>>();
+            let ids = |log: Log| log.members().iter().map(|member| member.address.id).collect::<Vec<_>>();
             [1, 2, 3].into_iter().all(|machine| cluster.log(machine).is_some_and(|log| ids(log) == [1, 3, 4]))
         };
         wait_until(&sim, "node 4 has replaced node 2", has_left).await;

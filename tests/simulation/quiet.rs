@@ -1,7 +1,7 @@
 //! Partitions that nobody uses, in a cluster in virtual time: they become quiet, wake when needed, and fail over as others do.
 use corduroy_log::{
     Config, Consistency, LogError, NewRecord, NewTopic, NodeId, Partition, Role, Timing,
-    testing::{Probe, Sim, SimCluster, SimWorld, rounds},
+    testing::{Probe, Sim, SimCluster, rounds},
 };
 use futures::FutureExt as _;
 use std::time::Duration;
@@ -35,7 +35,7 @@ impl IdleCluster {
         self.cluster.sim()
     }
 
-    fn replica(&self, node: NodeId) -> Partition<SimWorld> {
+    fn replica(&self, node: NodeId) -> Partition {
         self.cluster.log(node).unwrap().partition(TOPIC, 0).unwrap()
     }
 

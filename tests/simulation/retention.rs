@@ -5,7 +5,7 @@ use corduroy_log::{
     MachineFactory, MachineImage, NewRecord, NewTopic, NodeId, Offset, PartitionId, Record, Retention, Table,
     TableImage, Timestamp,
     offline::{DumpEnd, dump},
-    testing::{Corruption, Probe, Sim, SimCluster, SimLink, SimWorld, rounds},
+    testing::{Corruption, Probe, Sim, SimCluster, SimLink, rounds},
     view::{RebuildReason, ViewReader},
     wal::{Space, read_offline},
     world::{Direction, ViewStore as _, Views as _},
@@ -135,7 +135,7 @@ pub fn bounds(cluster: &SimCluster, node: NodeId, topic: &str) -> Range<Offset> 
 
 /// Checks that a replica has exactly the records from its start up to `end`. Returns the start.
 pub async fn check_records(cluster: &SimCluster, node: NodeId, topic: &'static str, end: Offset) -> Offset {
-    let check = async move |log: Log<SimWorld>| {
+    let check = async move |log: Log| {
         let partition = log.partition(topic, 0).unwrap();
         let Range { start, end: found } = partition.offsets(Consistency::Linearizable).await.unwrap();
         assert_eq!(found, end);
@@ -269,7 +269,7 @@ fn quiet_topic_loses_its_records_only_after_their_age() {
 pub async fn fill_disk(cluster: &SimCluster) -> Offset {
     let mut end = 0;
     loop {
-        let append = async move |log: Log<SimWorld>| log.partition(TOPIC, 0)?.append(vec![record(end)]).await;
+        let append = async move |log: Log| log.partition(TOPIC, 0)?.append(vec![record(end)]).await;
         match cluster.on(1, append).await.unwrap() {
             Err(LogError::Full { .. }) => return end,
             appended => end = appended.unwrap().first_offset + 1,
@@ -339,9 +339,8 @@ fn key_index_forgets_deleted_records_also_after_a_restore() {
         cluster.start().await;
         cluster.create_topic(NewTopic { key_index: true, ..NewTopic::new(TOPIC, 1) }).await.unwrap();
         let append_new = async |cluster: &SimCluster, key: &'static str| {
-            let append = async move |log: Log<SimWorld>| {
-                log.partition(TOPIC, 0)?.append_if_key(key, None, vec![NewRecord::new("")]).await
-            };
+            let append =
+                async move |log: Log| log.partition(TOPIC, 0)?.append_if_key(key, None, vec![NewRecord::new("")]).await;
             cluster.on(1, append).await.unwrap().map(|ack| ack.first_offset)
         };
         append(&cluster, TOPIC, 0..3).await;
@@ -456,9 +455,8 @@ fn keys_of_deleted_records_leave_the_checkpoints_of_a_full_disk() {
             }
             sim.sleep(7 * SECOND).await;
         }
-        let append = async |log: Log<SimWorld>| {
-            log.partition(TOPIC, 0)?.append_if_key("0-7", Some(7), vec![NewRecord::new("")]).await
-        };
+        let append =
+            async |log: Log| log.partition(TOPIC, 0)?.append_if_key("0-7", Some(7), vec![NewRecord::new("")]).await;
         cluster.on(1, append).await.unwrap().unwrap();
         sim.set_disk_capacity(1, Some(sim.disk_used(1) + 2 * SEGMENT));
         cluster.on(1, async |log| log.set_retention(TOPIC, BY_SIZE).await).await.unwrap().unwrap();
@@ -503,7 +501,7 @@ fn deleted_record_leaves_the_disk_after_its_retention_is_gone() {
             let cluster = start(&sim, 1, retaining(TOPIC, Retention { age: Some(50 * SECOND), bytes: None })).await;
             cluster.append(TOPIC, 0, vec![NewRecord::new("secret")]).await.unwrap();
             wait_until(&sim, "the trim", || bounds(&cluster, 1, TOPIC).start == 1).await;
-            let change = async move |log: Log<SimWorld>| match is_deleted {
+            let change = async move |log: Log| match is_deleted {
                 true => log.delete_topic(TOPIC).await.map(drop),
                 false => log.set_retention(TOPIC, Retention::ALL).await.map(drop),
             };
@@ -587,7 +585,7 @@ fn subscribers_and_lookups_begin_at_the_start() {
         assert!((250..310).contains(&start), "{start}");
         // One of the nodes has no replica.
         for node in cluster.nodes() {
-            let subscribe = async move |log: Log<SimWorld>| {
+            let subscribe = async move |log: Log| {
                 let mut subscription = log.subscribe(TOPIC, 0, 7).unwrap();
                 assert_eq!(subscription.next().await, Err(LogError::Trimmed { partition: "clicks/0".into(), start }));
                 subscription.skip_to(start);
@@ -595,7 +593,7 @@ fn subscribers_and_lookups_begin_at_the_start() {
             };
             cluster.on(node, subscribe).await.unwrap();
         }
-        let look_up = async move |log: Log<SimWorld>| {
+        let look_up = async move |log: Log| {
             let partition = log.partition(TOPIC, 0).unwrap();
             assert_eq!(partition.offset_at(Timestamp(0), Consistency::Stale).await.unwrap().offset, start);
             let page = partition.read_key(b"key-90", 0, u64::MAX, u32::MAX, Consistency::Stale).await.unwrap();
@@ -769,7 +767,7 @@ fn records_are_kept_until_a_listening_service_has_read_them() {
         let listener = NewTopic { service: Some(LISTENER.into()), replication: Some(1), ..NewTopic::new(LISTENER, 3) };
         let replicas = cluster.create_topic(listener).await.unwrap().partitions;
         let read = async |number: usize, range: Range<Offset>| {
-            let write = async move |log: Log<SimWorld>| {
+            let write = async move |log: Log| {
                 let partition = log.partition(LISTENER, number as u32).unwrap();
                 let mut writer = partition.command_writer(partition.await_leadership().await.unwrap()).await;
                 let batch = CommandBatch {

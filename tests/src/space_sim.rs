@@ -15,9 +15,9 @@ use corduroy_log::{
     Config, Consistency, Log, LogError, NewRecord, NewTopic, NodeId, Offset, Record, Retention,
     backup::RestoreSource,
     partition_for_key,
-    testing::{self, SimCluster, SimLink, SimTasks, SimWorld},
+    testing::{self, SimCluster, SimLink},
     wal::Space,
-    world::panic_message,
+    world::{self, panic_message},
 };
 use corduroy_runtime::{
     service::Contract as _,
@@ -372,10 +372,10 @@ impl<'a> Run<'a> {
         let before = bill(&self.logs).await?;
         let logs = self.logs.clone();
         let copied = self.logs.clone();
-        let working = SimTasks::spawn(async move {
-            let mut copying = SimTasks::spawn(async move { copied.back_up(VAULT).await });
+        let working = world::spawn(async move {
+            let mut copying = world::spawn(async move { copied.back_up(VAULT).await });
             loop {
-                match SimTasks::timeout(STEP / 10, &mut copying).await {
+                match world::timeout(STEP / 10, &mut copying).await {
                     Ok(copied) => return copied.map_err(failed)?.map_err(failed),
                     Err(_) => drop(bill(&logs).await?),
                 }
@@ -437,7 +437,7 @@ impl<'a> Run<'a> {
         let orders = read_orders(&self.logs, reader).await?;
 
         for round in 0..4 {
-            let commit = async |log: Log<SimWorld>| {
+            let commit = async |log: Log| {
                 for turn in 0..FIXED / 8000 {
                     for topic in ["orders", Till::NAME] {
                         // It may fail if the leader changes.
@@ -453,11 +453,11 @@ impl<'a> Run<'a> {
             self.services.restart(unlucky).await;
             self.services.ready().await;
         }
-        let cursor = async |log: Log<SimWorld>| log.cursor("orders", 0, "restless", Consistency::Linearizable).await;
+        let cursor = async |log: Log| log.cursor("orders", 0, "restless", Consistency::Linearizable).await;
         ensure(self.logs.on(reader, cursor).await.map_err(failed)?.map_err(failed)?.is_some(), "commits succeed")?;
 
         // The next episodes size their disks for logs that are compacted.
-        let is_compacted = |log: Log<SimWorld>| {
+        let is_compacted = |log: Log| {
             ["orders", Till::NAME].iter().all(|topic| log.partition(topic, 0).is_ok_and(|at| at.log_bytes() < SEGMENT))
         };
         let is_bounded = || {
@@ -530,9 +530,8 @@ impl<'a> Run<'a> {
 }
 
 async fn read_orders(logs: &SimCluster, node: NodeId) -> Result<Vec<Record>, String> {
-    let read = async |log: Log<SimWorld>| {
-        log.partition("orders", 0)?.read(0, u64::MAX, u32::MAX, Consistency::Linearizable).await
-    };
+    let read =
+        async |log: Log| log.partition("orders", 0)?.read(0, u64::MAX, u32::MAX, Consistency::Linearizable).await;
     Ok(logs.on(node, read).await.map_err(failed)?.map_err(failed)?.records)
 }
 

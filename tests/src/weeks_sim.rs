@@ -13,7 +13,7 @@ use corduroy_log::{
     AppendOptions, Consistency, Log, LogError, NewRecord, NewTopic, NodeId, Offset, ProducerId, ProducerStamp,
     Retention,
     backup::RestoreSource,
-    testing::{self, SimCluster, SimLink, SimWorld},
+    testing::{self, SimCluster, SimLink},
     world::panic_message,
 };
 use corduroy_runtime::{
@@ -259,7 +259,7 @@ impl<'a> Run<'a> {
     async fn on<T: Send + 'static, F: Future<Output = Result<T, LogError>> + Send + 'static>(
         &self,
         node: NodeId,
-        work: impl FnOnce(Log<SimWorld>) -> F,
+        work: impl FnOnce(Log) -> F,
     ) -> Result<T, String> {
         self.logs.on(node, work).await.map_err(failed)?.map_err(failed)
     }
@@ -294,7 +294,7 @@ impl<'a> Run<'a> {
         self.sim.sleep(5 * SECOND).await;
         for node in NODES {
             let age = self.plan.retention - CLOCK_TOLERANCE;
-            let read = async |log: Log<SimWorld>| {
+            let read = async |log: Log| {
                 let partition = log.partition(TOPIC, 0)?;
                 loop {
                     let start = partition.offsets(Consistency::Linearizable).await?.start;

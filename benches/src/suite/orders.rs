@@ -1,6 +1,5 @@
 //! Creates delivered orders. Most orders of a real shop are in this state.
 use corduroy::cli::Failure;
-use corduroy_log::world::real::RealWorld;
 use corduroy_runtime::{
     calls::{CommandOptions, Services},
     service::CommandId,
@@ -46,7 +45,7 @@ pub(super) async fn deliver_orders(services: &Services, orders: u64) -> Result<(
     Ok(())
 }
 
-async fn deliver_order(services: &Services<RealWorld>, number: u64) -> Result<(), Failure> {
+async fn deliver_order(services: &Services, number: u64) -> Result<(), Failure> {
     let key = Uuid::now_v7().to_string();
     let customer = format!("customer-{}", number / ORDERS_PER_CUSTOMER);
     let place = pb::Place { customer, kind: Kind::Value.into(), net: 15_000, ..pb::Place::default() };

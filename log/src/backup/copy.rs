@@ -19,7 +19,7 @@ use crate::{
     log::Log,
     partition::checkpoint::has_whole_history,
     wal::lock_offline,
-    world::{Clock as _, Disk, DiskFile as _, Env, InstantOf, World},
+    world::{self, Clock as _, Disk, DiskFile as _, Env, Instant},
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -30,11 +30,11 @@ use corduroy_proto::{
     },
 };
 use futures::future::BoxFuture;
-use openraft_rt::Instant as _;
 use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
+    sync::Arc,
     time::Duration,
 };
 
@@ -50,7 +50,7 @@ pub trait BackupSource: Sync {
     fn read(&self, request: ReadReplicaRequest) -> BoxFuture<'_, Result<ReadReplicaResponse, BackupError>>;
 }
 
-impl<W: World> BackupSource for Log<W> {
+impl BackupSource for Log {
     fn read(&self, request: ReadReplicaRequest) -> BoxFuture<'_, Result<ReadReplicaResponse, BackupError>> {
         Box::pin(async move { Ok(self.read_replica(request).await) })
     }
@@ -96,26 +96,26 @@ pub struct BackupSummary {
 /// # Errors
 /// See [`BackupError`]. [`BackupError::Refused`] if the directory has other files, or a backup of another cluster,
 /// or if a name is unknown.
-pub async fn back_up<W: World>(
+pub async fn back_up(
     source: &dyn BackupSource,
-    env: &Env<W>,
+    env: &Env,
     dir: &Path,
     options: &BackupOptions,
     progress: Progress<'_>,
 ) -> Result<BackupSummary, BackupError> {
     let disk = &env.disk;
     disk.create_dir_all(dir).map_err(failed("cannot create", dir))?;
-    claim(disk, dir)?;
-    let _lock = lock_offline(disk, dir).map_err(|error| match error {
+    claim(disk.as_ref(), dir)?;
+    let _lock = lock_offline(disk.as_ref(), dir).map_err(|error| match error {
         OpenError::Locked(_) => BackupError::Refused(format!("another backup or a restore is using {}", dir.display())),
         error => error.into(),
     })?;
-    let earlier = Manifest::read(disk, dir)?;
+    let earlier = Manifest::read(disk.as_ref(), dir)?;
     if let Some(digest) = &options.last_digest {
         let missing = || BackupError::Refused(format!("{} has no backup that could have this digest", dir.display()));
         earlier.as_ref().ok_or_else(missing)?.check_digest(dir, digest)?;
     }
-    let mut backup = Backup::<W>::open(source, disk, dir, earlier, progress)?;
+    let mut backup = Backup::open(source, disk, dir, earlier, progress)?;
     for pass in 1..=MAX_PASSES {
         let as_of = env.clock.now();
         // The first pass may take hours, and the second one is short.
@@ -130,7 +130,7 @@ pub async fn back_up<W: World>(
 
 /// Marks an empty directory as that of a backup. Refuses one that has other files, because it is probably the
 /// wrong one. An empty file may be that for the output of this run.
-fn claim<D: Disk>(disk: &D, dir: &Path) -> Result<(), BackupError> {
+fn claim(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
     let names = disk.list(dir).map_err(failed("cannot list", dir))?;
     if names.iter().any(|name| name == manifest::FILE || name == manifest::SIDE_FILE) {
         return Ok(());
@@ -159,9 +159,9 @@ struct DamagedCopy {
 }
 
 /// A backup in progress.
-struct Backup<'a, W: World> {
+struct Backup<'a> {
     source: &'a dyn BackupSource,
-    disk: &'a W::Disk,
+    disk: &'a Arc<dyn Disk>,
     dir: &'a Path,
     progress: Progress<'a>,
     /// `None`: the directory has no backup, and no node has answered yet.
@@ -179,7 +179,7 @@ struct Backup<'a, W: World> {
     /// This pass has copied no base and has missed no topic.
     is_stable: bool,
     /// When this partition was begun, or its last part came.
-    advanced: InstantOf<W>,
+    advanced: Instant,
     new_bytes: u64,
     damaged: BTreeMap<PartitionId, DamagedCopy>,
 }
@@ -210,11 +210,11 @@ impl From<BackupError> for Interruption {
     }
 }
 
-impl<'a, W: World> Backup<'a, W> {
+impl<'a> Backup<'a> {
     /// Verifies the earlier backup, if there is one.
     fn open(
         source: &'a dyn BackupSource,
-        disk: &'a W::Disk,
+        disk: &'a Arc<dyn Disk>,
         dir: &'a Path,
         earlier: Option<Manifest>,
         progress: Progress<'a>,
@@ -232,7 +232,7 @@ impl<'a, W: World> Backup<'a, W> {
             serial: 0,
             earlier: earlier.iter().flat_map(|earlier| &earlier.logs).map(LogFile::file_name).collect(),
             is_stable: true,
-            advanced: W::now(),
+            advanced: Instant::now(),
             new_bytes: 0,
             damaged: BTreeMap::new(),
         };
@@ -297,7 +297,7 @@ impl<'a, W: World> Backup<'a, W> {
 
     /// Repeats a task until it is done. Returns the index after the last entry of the partition; 0 if that is unknown.
     async fn run(&mut self, id: PartitionId, name: &str, task: Task) -> Result<u64, BackupError> {
-        self.advanced = W::now();
+        self.advanced = Instant::now();
         let mut restarts = 0;
         loop {
             match self.attempt(id, name, task).await {
@@ -320,7 +320,7 @@ impl<'a, W: World> Backup<'a, W> {
                         _ => BackupError::Unavailable { partition: name.to_owned(), reason },
                     });
                 }
-                Err(Interruption::Retry(_)) => W::sleep(RETRY_PAUSE).await,
+                Err(Interruption::Retry(_)) => world::sleep(RETRY_PAUSE).await,
                 Err(Interruption::Failed(error)) => return Err(error),
             }
         }
@@ -399,7 +399,7 @@ impl<'a, W: World> Backup<'a, W> {
             if let Some(base) = copy.chain.add(&LogPart::Base(chunk)).map_err(Interruption::Retry)? {
                 self.check_listener(name, &base)?;
             }
-            copy.file.append(&file, (file::BASE, &content), &copy.chain).map_err(failed("cannot write", &path))?;
+            copy.file.append(&*file, (file::BASE, &content), &copy.chain).map_err(failed("cannot write", &path))?;
             self.count(content.len());
         }
         self.copies.insert(id, copy);
@@ -421,7 +421,7 @@ impl<'a, W: World> Backup<'a, W> {
             let (_, Part::Entries(content)) = self.read(id, node, wanted).await? else { return Err(unexpected()) };
             let copy = self.copies.get_mut(&id).expect("the caller has added it");
             copy.chain = add_entries(copy.chain.clone(), &content).map_err(Interruption::Retry)?;
-            copy.file.append(&file, (file::ENTRIES, &content), &copy.chain).map_err(failed("cannot write", &path))?;
+            copy.file.append(&*file, (file::ENTRIES, &content), &copy.chain).map_err(failed("cannot write", &path))?;
             from = copy.chain.next;
             self.count(content.len());
         }
@@ -439,7 +439,7 @@ impl<'a, W: World> Backup<'a, W> {
     }
 
     fn count(&mut self, bytes: usize) {
-        self.advanced = W::now();
+        self.advanced = Instant::now();
         self.new_bytes += bytes as u64;
         (self.progress)(bytes as u64);
     }
@@ -510,7 +510,7 @@ impl<'a, W: World> Backup<'a, W> {
             as_of,
             logs: self.copies.values().map(|copy| copy.file.clone()).collect(),
         };
-        manifest.write(self.disk, self.dir)?;
+        manifest.write(self.disk.as_ref(), self.dir)?;
         self.remove_unnamed(&manifest.logs)?;
         let partitions = || manifest.logs.iter().filter(|file| file.id() != PartitionId::CLUSTER);
         Ok(BackupSummary {
@@ -529,7 +529,8 @@ impl<'a, W: World> Backup<'a, W> {
     fn remove_unnamed(&self, named: &[LogFile]) -> Result<(), BackupError> {
         let named: BTreeSet<String> = named.iter().map(LogFile::file_name).collect();
         for name in self.disk.list(self.dir).map_err(failed("cannot list", self.dir))? {
-            if !named.contains(&name) && (self.earlier.contains(&name) || file::is_log_file(self.disk, self.dir, &name))
+            if !named.contains(&name)
+                && (self.earlier.contains(&name) || file::is_log_file(self.disk.as_ref(), self.dir, &name))
             {
                 let path = self.dir.join(name);
                 self.disk.remove_file(&path).map_err(failed("cannot remove", &path))?;

@@ -16,7 +16,10 @@ use bytes::Bytes;
 use corduroy_proto::v1 as pb;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 const HEADER_LEN: usize = 9;
 /// A block with an encoded `SnapshotChunk`.
@@ -165,7 +168,7 @@ impl LogFile {
     /// Appends a block. `chain` must have it already.
     pub(super) fn append(
         &mut self,
-        file: &impl DiskFile,
+        file: &dyn DiskFile,
         (kind, content): (u8, &[u8]),
         chain: &LogChain,
     ) -> std::io::Result<()> {
@@ -188,11 +191,11 @@ pub(super) fn first_line(name: &str) -> String {
 }
 
 /// Whether a backup has written this file.
-pub(super) fn is_log_file<D: Disk>(disk: &D, dir: &Path, name: &str) -> bool {
-    disk.open_read(&dir.join(name)).is_ok_and(|file| has_first_line(&file, name))
+pub(super) fn is_log_file(disk: &dyn Disk, dir: &Path, name: &str) -> bool {
+    disk.open_read(&dir.join(name)).is_ok_and(|file| has_first_line(&*file, name))
 }
 
-fn has_first_line(file: &impl DiskFile, name: &str) -> bool {
+fn has_first_line(file: &dyn DiskFile, name: &str) -> bool {
     let expected = first_line(name).into_bytes();
     let mut found = vec![0; expected.len()];
     file.read_exact_at(0, &mut found).is_ok() && found == expected
@@ -216,8 +219,8 @@ pub(super) fn hex(bytes: &[u8]) -> String {
 }
 
 /// Reads and verifies a file. It is opened for each block, because a restore reads all files at once.
-pub(super) struct LogReader<D: Disk> {
-    disk: D,
+pub(super) struct LogReader {
+    disk: Arc<dyn Disk>,
     path: PathBuf,
     expected: LogFile,
     offset: u64,
@@ -225,8 +228,8 @@ pub(super) struct LogReader<D: Disk> {
     digest: String,
 }
 
-impl<D: Disk> LogReader<D> {
-    pub(super) fn new(disk: &D, dir: &Path, file: &LogFile) -> Self {
+impl LogReader {
+    pub(super) fn new(disk: &Arc<dyn Disk>, dir: &Path, file: &LogFile) -> Self {
         let path = dir.join(file.file_name());
         LogReader {
             disk: disk.clone(),
@@ -248,7 +251,7 @@ impl<D: Disk> LogReader<D> {
     pub(super) fn read(&mut self) -> Result<Option<LogPart>, BackupError> {
         if self.offset == 0 {
             let name = self.expected.file_name();
-            if !has_first_line(&self.disk.open_read(&self.path).map_err(failed("cannot read", &self.path))?, &name) {
+            if !has_first_line(&*self.disk.open_read(&self.path).map_err(failed("cannot read", &self.path))?, &name) {
                 return Err(damaged(&self.path)("it does not begin with its name"));
             }
             self.offset = first_line(&name).len() as u64;

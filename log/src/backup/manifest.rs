@@ -43,7 +43,7 @@ struct VersionToml {
 
 impl Manifest {
     /// Reads the manifest of a directory. `None`: it has no complete backup.
-    pub(super) fn read<D: Disk>(disk: &D, dir: &Path) -> Result<Option<Self>, BackupError> {
+    pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, BackupError> {
         let path = dir.join(FILE);
         if !disk.exists(&path).map_err(failed("cannot look for", &path))? {
             return Ok(None);
@@ -104,7 +104,7 @@ impl Manifest {
     }
 
     /// Replaces the manifest of a directory. Durable when it returns.
-    pub(super) fn write<D: Disk>(&self, disk: &D, dir: &Path) -> Result<(), BackupError> {
+    pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
         let (path, side) = (dir.join(FILE), dir.join(SIDE_FILE));
         let as_of = jiff::Timestamp::from_microsecond(self.as_of.0 as i64).unwrap_or_default().to_string();
         let toml = ManifestToml {

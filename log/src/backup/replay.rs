@@ -11,24 +11,24 @@ use crate::{
         AppliedState, Checkpoints, FoldOptions, Machine, Owner, ReceivedSnapshot, checkpoint::has_whole_history,
         fold::SnapshotError,
     },
-    world::World,
+    world::Disk,
 };
 use std::{path::Path, sync::Arc};
 
 /// An open backup. Its methods block their thread while they read files.
-pub struct BackupReplay<W: World> {
-    source: OpenSource<W::Disk>,
+pub struct BackupReplay {
+    source: OpenSource,
     map: Map,
     /// Holds the table of a base.
-    checkpoints: Checkpoints<W>,
+    checkpoints: Checkpoints,
 }
 
-impl<W: World> BackupReplay<W> {
+impl BackupReplay {
     /// Opens the backup in `dir`. `scratch` is an empty directory with space for the state of one partition.
     ///
     /// # Errors
     /// It is no complete backup, or its cluster map cannot be read.
-    pub fn open(disk: &W::Disk, dir: &Path, scratch: &Path) -> Result<Self, BackupError> {
+    pub fn open(disk: &Arc<dyn Disk>, dir: &Path, scratch: &Path) -> Result<Self, BackupError> {
         let source = OpenSource::open(disk, &RestoreSource::Backup(dir.into()))?;
         let log = source.log(PartitionId::CLUSTER, FoldOptions::default(), |_| true);
         let mut log = log.ok_or("it has no cluster map").map_err(damaged(dir))?;

@@ -23,7 +23,7 @@ use crate::{
     },
     raft,
     wal::{EntryKind, Identity, PartitionLog, Wal, WalEntry, WalOptions, frame::HEADER_LEN},
-    world::{Clock as _, Disk, Env, Rng as _, World},
+    world::{Clock as _, Disk, Env, Rng as _},
 };
 use corduroy_proto::{
     NewRecord, Timestamp,
@@ -87,15 +87,15 @@ pub struct RestoreSummary {
 ///
 /// # Errors
 /// See [`BackupError`]. The source is never changed. The new directory may be left unfinished, and must then be deleted.
-pub async fn restore<W: World>(
+pub async fn restore(
     request: &RestoreRequest,
-    env: &Env<W>,
+    env: &Env,
     progress: Progress<'_>,
 ) -> Result<RestoreSummary, BackupError> {
     let disk = &env.disk;
     let dir = &request.dir;
     let cluster = request.cluster;
-    refuse_used(disk, dir)?;
+    refuse_used(disk.as_ref(), dir)?;
     let source = OpenSource::open(disk, &request.source)?;
     request.digest.iter().try_for_each(|digest| source.verify(digest))?;
     let old_cluster = source.cluster();
@@ -122,14 +122,18 @@ pub async fn restore<W: World>(
     let mut logs = find_logs(&source, &map)?;
     logs.push((PartitionId::CLUSTER, CLUSTER_TOPIC, map_log()?));
     disk.create_dir_all(dir).map_err(failed("cannot create", dir))?;
-    check_space(disk, dir, source.restored_bytes().saturating_add(request.limits.segment_bytes.saturating_mul(2)))?;
+    check_space(
+        disk.as_ref(),
+        dir,
+        source.restored_bytes().saturating_add(request.limits.segment_bytes.saturating_mul(2)),
+    )?;
 
     let node = JoinedNode { id: node_id, incarnation: env.rng.next_id(), nodes: Vec::new() };
-    let (mut identity, _lock) = Identity::open(disk, dir, cluster, node.id, node.incarnation)?;
+    let (mut identity, _lock) = Identity::open(disk.as_ref(), dir, cluster, node.id, node.incarnation)?;
     let config = Config { limits: request.limits.clone(), ..Config::new(dir, cluster, node.id, Vec::new()) };
     let owner = Owner { cluster, node: node.id, incarnation: node.incarnation };
-    let checkpoints = Checkpoints::<W>::open(disk.clone(), dir, owner)?;
-    let wal = Wal::<W>::open(disk, WalOptions { hot_tail_bytes: 0, supply: None, ..wal_options(&config) })?;
+    let checkpoints = Checkpoints::open(disk.clone(), dir, owner)?;
+    let wal = Wal::open(disk, WalOptions { hot_tail_bytes: 0, supply: None, ..wal_options(&config) })?;
     let replica = |(id, topic, source): (PartitionId, &str, SourceLog)| {
         let options = map.topics.get(topic).map(|plan| plan.options()).unwrap_or_default();
         Replica::new(format!("{topic}/{}", id.partition()), source, wal.partition(id), options)
@@ -152,7 +156,7 @@ pub async fn restore<W: World>(
     let (left_out, mut warnings) = written?;
     warnings.extend(source.warnings());
     warnings.extend(credentials_warning(&map));
-    identity.set_joined(disk, dir).map_err(failed("cannot write the identity in", dir))?;
+    identity.set_joined(disk.as_ref(), dir).map_err(failed("cannot write the identity in", dir))?;
     let topics = map.topics.len() as u32;
     let partitions = map.partitions().count() as u32;
     Ok(RestoreSummary { old_cluster, as_of: source.as_of(), node, topics, partitions, left_out, warnings })
@@ -170,7 +174,7 @@ fn credentials_warning(map: &Map) -> Option<String> {
     })
 }
 
-fn refuse_used<D: Disk>(disk: &D, dir: &Path) -> Result<(), BackupError> {
+fn refuse_used(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
     let exists = disk.exists(dir).map_err(failed("cannot look for", dir))?;
     if exists && disk.list(dir).map_err(failed("cannot list", dir))?.iter().any(|name| name != "lost+found") {
         return Err(BackupError::Refused(format!("{} is not empty: name a new directory", dir.display())));
@@ -178,7 +182,7 @@ fn refuse_used<D: Disk>(disk: &D, dir: &Path) -> Result<(), BackupError> {
     Ok(())
 }
 
-fn check_space<D: Disk>(disk: &D, dir: &Path, needed: u64) -> Result<(), BackupError> {
+fn check_space(disk: &dyn Disk, dir: &Path, needed: u64) -> Result<(), BackupError> {
     match disk.free_bytes(dir).map_err(failed("cannot look at", dir))? {
         free if free < needed => Err(BackupError::Refused(format!(
             "the restore needs about {needed} bytes in {}, and {free} are free",
@@ -189,10 +193,7 @@ fn check_space<D: Disk>(disk: &D, dir: &Path, needed: u64) -> Result<(), BackupE
 }
 
 /// The logs of all partitions of the map, each with its id and its topic.
-fn find_logs<'a, D: Disk>(
-    source: &OpenSource<D>,
-    map: &'a Map,
-) -> Result<Vec<(PartitionId, &'a str, SourceLog)>, BackupError> {
+fn find_logs<'a>(source: &OpenSource, map: &'a Map) -> Result<Vec<(PartitionId, &'a str, SourceLog)>, BackupError> {
     let mut logs = Vec::new();
     let mut missing = BTreeMap::<&str, BTreeSet<NodeId>>::new();
     for (id, topic, plan) in map.partitions() {
@@ -213,13 +214,13 @@ fn find_logs<'a, D: Disk>(
 }
 
 /// The log of one partition, on its way from the source to the new WAL.
-struct Replica<W: World> {
+struct Replica {
     name: String,
     source: SourceLog,
     /// Entries that were read, of which the first one waits.
     waiting: VecDeque<WalEntry>,
     is_complete: bool,
-    log: PartitionLog<W>,
+    log: PartitionLog,
     options: FoldOptions,
     /// The state after the written entries, without that of a service.
     applied: Arc<AppliedState>,
@@ -237,8 +238,8 @@ struct Replica<W: World> {
     cursors: Vec<pb::CursorState>,
 }
 
-impl<W: World> Replica<W> {
-    fn new(name: String, source: SourceLog, log: PartitionLog<W>, options: FoldOptions) -> Self {
+impl Replica {
+    fn new(name: String, source: SourceLog, log: PartitionLog, options: FoldOptions) -> Self {
         let applied = Arc::new(AppliedState::new(options, None));
         Replica {
             name,
@@ -375,12 +376,12 @@ impl<W: World> Replica<W> {
 }
 
 /// Names the logs that end early, if some log lacks records. `rests`: the entries that each one has left out.
-fn cut_warnings<W: World>(replicas: &[Replica<W>], rests: &[u64]) -> Vec<String> {
+fn cut_warnings(replicas: &[Replica], rests: &[u64]) -> Vec<String> {
     if replicas.iter().all(|replica| replica.warning().is_none()) {
         return Vec::new();
     }
 
-    let warning = |(replica, rest): (&Replica<W>, &u64)| {
+    let warning = |(replica, rest): (&Replica, &u64)| {
         let name = &replica.name;
         let end = replica.applied.end();
         format!(
@@ -391,7 +392,7 @@ fn cut_warnings<W: World>(replicas: &[Replica<W>], rests: &[u64]) -> Vec<String>
 }
 
 /// Names the topics with cursors, unless the source is a backup with all records that their consumers had written.
-fn cursor_warning<W: World>(replicas: &[Replica<W>]) -> Option<String> {
+fn cursor_warning(replicas: &[Replica]) -> Option<String> {
     replicas.iter().find(|replica| replica.source.cursors_end.is_none() || replica.warning().is_some())?;
     let with_cursors = replicas
         .iter()
@@ -407,10 +408,10 @@ fn cursor_warning<W: World>(replicas: &[Replica<W>]) -> Option<String> {
 }
 
 /// Writes all replicas.
-struct Writer<'a, W: World> {
-    disk: &'a W::Disk,
+struct Writer<'a> {
+    disk: &'a Arc<dyn Disk>,
     dir: &'a Path,
-    checkpoints: &'a Checkpoints<W>,
+    checkpoints: &'a Checkpoints,
     cut: Cut,
     truncate_damaged: bool,
     /// Some log may end long before the others.
@@ -419,11 +420,11 @@ struct Writer<'a, W: World> {
     progress: Progress<'a>,
 }
 
-impl<W: World> Writer<'_, W> {
+impl Writer<'_> {
     /// Returns the number of entries that were left out, and warnings. `_cluster/0` must be the last replica.
     async fn run(
         mut self,
-        mut replicas: Vec<Replica<W>>,
+        mut replicas: Vec<Replica>,
         deleted: &[Event],
         node: &JoinedNode,
         now: Timestamp,
@@ -466,7 +467,7 @@ impl<W: World> Writer<'_, W> {
     }
 
     /// Writes a replica until an entry must wait. Returns whether anything was written.
-    async fn advance(&mut self, replica: &mut Replica<W>) -> Result<bool, BackupError> {
+    async fn advance(&mut self, replica: &mut Replica) -> Result<bool, BackupError> {
         let before = replica.applied.next_index();
         loop {
             let mut entries = Vec::new();
@@ -489,7 +490,7 @@ impl<W: World> Writer<'_, W> {
         }
     }
 
-    async fn write(&mut self, log: &PartitionLog<W>, entries: Vec<WalEntry>) -> Result<(), BackupError> {
+    async fn write(&mut self, log: &PartitionLog, entries: Vec<WalEntry>) -> Result<(), BackupError> {
         if entries.is_empty() {
             return Ok(());
         }
@@ -505,7 +506,7 @@ impl<W: World> Writer<'_, W> {
         Ok(())
     }
 
-    async fn write_base(&mut self, replica: &mut Replica<W>, chunk: pb::SnapshotChunk) -> Result<(), BackupError> {
+    async fn write_base(&mut self, replica: &mut Replica, chunk: pb::SnapshotChunk) -> Result<(), BackupError> {
         let Replica { log, applied, .. } = &*replica;
         (self.progress)(chunk.data.len() as u64);
         let received = self.checkpoints.receive(log.id(), applied, chunk).await;
@@ -517,7 +518,7 @@ impl<W: World> Writer<'_, W> {
         if self.may_lack_records && is_listener && has_whole_history(&received.state) {
             // Each entry that compaction has removed gets a blank one.
             let entries = CheckpointSummary::of(&received.state).last.index;
-            check_space(self.disk, self.dir, entries.saturating_mul(HEADER_LEN as u64))?;
+            check_space(self.disk.as_ref(), self.dir, entries.saturating_mul(HEADER_LEN as u64))?;
             return replica.unpack(received);
         }
 
@@ -531,7 +532,7 @@ impl<W: World> Writer<'_, W> {
     }
 
     /// Refuses a base that is too new for another log. Bases cannot be cut, and only a backup makes sure that they fit.
-    fn check_bases(&self, replicas: &[Replica<W>]) -> Result<(), BackupError> {
+    fn check_bases(&self, replicas: &[Replica]) -> Result<(), BackupError> {
         for listener in replicas {
             let mut offsets = listener.applied.source_offsets().into_iter();
             if let Some((id, _)) = offsets.find(|(id, read)| !self.cut.has_records(*id, *read)) {
@@ -544,17 +545,17 @@ impl<W: World> Writer<'_, W> {
 }
 
 /// A partition of a service, and how far it has read one of its sources.
-struct Listener<'a, W: World> {
+struct Listener<'a> {
     name: &'a str,
-    source: &'a Replica<W>,
+    source: &'a Replica,
     read: Offset,
 }
 
-impl<'a, W: World> Listener<'a, W> {
+impl<'a> Listener<'a> {
     /// A service listens to a topic if any of its partitions has read from it.
-    fn all(replicas: &'a [Replica<W>]) -> Vec<Self> {
-        let topic = |replica: &Replica<W>| replica.log.id().topic();
-        let topics_read = |listener: &Replica<W>| {
+    fn all(replicas: &'a [Replica]) -> Vec<Self> {
+        let topic = |replica: &Replica| replica.log.id().topic();
+        let topics_read = |listener: &Replica| {
             let service = topic(listener);
             listener.applied.source_offsets().into_iter().map(move |(source, _)| (service, source.topic()))
         };
@@ -593,8 +594,8 @@ fn too_far_apart(ahead: &str, behind: &str) -> BackupError {
 }
 
 /// The batch that makes the map that of the new cluster.
-fn map_events<W: World>(
-    replicas: &[Replica<W>],
+fn map_events(
+    replicas: &[Replica],
     cut: &Cut,
     deleted: &[Event],
     node: &JoinedNode,

@@ -5,7 +5,6 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     log::Log,
     peer::MemberList as _,
-    world::World,
 };
 use corduroy_proto::{
     Consistency, Timestamp,
@@ -15,7 +14,7 @@ use corduroy_proto::{
     },
 };
 
-impl<W: World> Log<W> {
+impl Log {
     /// Answers a request of [`back_up`](super::back_up), from this node's replica or that of another node. The answer
     /// has all data of the partition, so only administrators may ask. Failures are part of the response.
     pub async fn read_replica(&self, request: ReadReplicaRequest) -> ReadReplicaResponse {

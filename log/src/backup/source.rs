@@ -12,7 +12,7 @@ use crate::{
     partition::{FoldOptions, checkpoint::BaseImage},
     raft::log_id_to_wire,
     wal::{LogHash, OfflinePartition, WalEntry, frame::HEADER_LEN, lock_offline},
-    world::{Disk, DiskFile as _},
+    world::{Disk, DiskFile as _, DiskLock},
 };
 use corduroy_proto::{Timestamp, v1 as pb};
 use std::{
@@ -64,36 +64,36 @@ pub(super) enum Salvaged {
 }
 
 /// An open source, which stays locked.
-pub(super) enum OpenSource<D: Disk> {
-    Backup { disk: D, dir: PathBuf, manifest: Manifest, _lock: Option<D::Lock> },
-    Nodes(Vec<Arc<StoppedNode<D>>>),
+pub(super) enum OpenSource {
+    Backup { disk: Arc<dyn Disk>, dir: PathBuf, manifest: Manifest, _lock: Option<Box<dyn DiskLock>> },
+    Nodes(Vec<Arc<StoppedNode>>),
 }
 
-impl<D: Disk> OpenSource<D> {
-    pub(super) fn open(disk: &D, source: &RestoreSource) -> Result<Self, BackupError> {
+impl OpenSource {
+    pub(super) fn open(disk: &Arc<dyn Disk>, source: &RestoreSource) -> Result<Self, BackupError> {
         match source {
             RestoreSource::Backup(dir) => Self::open_backup(disk, dir),
             RestoreSource::Nodes(dirs) => Self::open_nodes(disk, dirs),
         }
     }
 
-    fn open_backup(disk: &D, dir: &Path) -> Result<Self, BackupError> {
+    fn open_backup(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, BackupError> {
         let missing = || {
             let path = dir.join(manifest::FILE);
             BackupError::Refused(format!("{} is no complete backup: {} is missing", dir.display(), path.display()))
         };
-        Manifest::read(disk, dir)?.ok_or_else(missing)?;
-        let lock = match lock_offline(disk, dir) {
+        Manifest::read(disk.as_ref(), dir)?.ok_or_else(missing)?;
+        let lock = match lock_offline(disk.as_ref(), dir) {
             // The directory may be read-only. Then no backup is being written to it, either.
             Err(crate::error::OpenError::Io { .. }) => None,
             locked => locked?,
         };
-        let manifest = Manifest::read(disk, dir)?.ok_or_else(missing)?;
+        let manifest = Manifest::read(disk.as_ref(), dir)?.ok_or_else(missing)?;
         Ok(OpenSource::Backup { disk: disk.clone(), dir: dir.to_owned(), manifest, _lock: lock })
     }
 
-    fn open_nodes(disk: &D, dirs: &[PathBuf]) -> Result<Self, BackupError> {
-        let mut nodes: Vec<Arc<StoppedNode<D>>> = Vec::new();
+    fn open_nodes(disk: &Arc<dyn Disk>, dirs: &[PathBuf]) -> Result<Self, BackupError> {
+        let mut nodes: Vec<Arc<StoppedNode>> = Vec::new();
         for dir in dirs {
             let node = StoppedNode::open(disk, dir).map_err(|error| match dirs.len() {
                 1 => BackupError::Open(error),
@@ -191,7 +191,7 @@ impl<D: Disk> OpenSource<D> {
     }
 }
 
-impl<D: Disk> StoppedNode<D> {
+impl StoppedNode {
     fn cluster(&self) -> ClusterId {
         self.wal.identity().cluster
     }
@@ -247,12 +247,12 @@ impl<D: Disk> StoppedNode<D> {
 }
 
 /// Reads the replica of a stopped node.
-struct ReplicaReader<D: Disk> {
-    node: Arc<StoppedNode<D>>,
+struct ReplicaReader {
+    node: Arc<StoppedNode>,
     /// All nodes of the source. Another one may have an entry that is damaged here.
-    all: Vec<Arc<StoppedNode<D>>>,
+    all: Vec<Arc<StoppedNode>>,
     /// The node that has given the base. It also has the entries between that and this replica's log.
-    donor: Option<Arc<StoppedNode<D>>>,
+    donor: Option<Arc<StoppedNode>>,
     replica: OfflinePartition,
     /// The base, while it is being read.
     base: Option<BaseImage>,
@@ -263,7 +263,7 @@ struct ReplicaReader<D: Disk> {
     next: Option<u64>,
 }
 
-impl<D: Disk> ReplicaReader<D> {
+impl ReplicaReader {
     fn into_read(mut self) -> Box<ReadPart<'static>> {
         Box::new(move || self.read().map_err(damaged(&self.node.dir)))
     }
@@ -356,7 +356,7 @@ impl<D: Disk> ReplicaReader<D> {
     }
 
     /// A node with an intact base, whose log meets this one at or after the index `damaged`.
-    fn find_donor(&self, damaged: u64) -> Option<(Arc<StoppedNode<D>>, Option<BaseImage>)> {
+    fn find_donor(&self, damaged: u64) -> Option<(Arc<StoppedNode>, Option<BaseImage>)> {
         let OfflinePartition { id, purged, .. } = self.replica;
         self.all.iter().find_map(|other| {
             let joint = other.replica(id)?.purged.max(purged).filter(|joint| joint.index >= damaged)?;

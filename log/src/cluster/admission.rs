@@ -11,7 +11,7 @@ use crate::{
     limits::MAX_MEMBERS,
     partition::bounds_request,
     peer::{MemberList as _, identify, refused},
-    world::World,
+    world::{self, Instant},
 };
 use corduroy_proto::{
     Consistency,
@@ -21,7 +21,6 @@ use corduroy_proto::{
     },
 };
 use futures::future::join_all;
-use openraft_rt::Instant as _;
 use std::{collections::BTreeSet, time::Duration};
 
 /// How long nobody may answer at the address of a newcomer. Its name may not be known everywhere yet.
@@ -118,7 +117,7 @@ fn explain_missing(members: &[NodeId]) -> String {
     )
 }
 
-impl<W: World> Controller<W> {
+impl Controller {
     /// Adds a node to the cluster, and returns when this node knows it. If it is a member already, it gets the same id
     /// again.
     pub(crate) async fn admit(&self, newcomer: NodeRegistered) -> Result<Joined, Refused> {
@@ -178,16 +177,16 @@ impl<W: World> Controller<W> {
 
     /// Finds out who answers at the address of a newcomer.
     async fn find_owner(&self, newcomer: &NodeRegistered) -> AddressOwner {
-        let began = W::now();
+        let began = Instant::now();
         loop {
-            match identify::<W>(&self.host.env.net, &newcomer.peer).await {
+            match identify(&self.host.env.net, &newcomer.peer).await {
                 Ok(JoinCheck { incarnation, .. }) if incarnation == newcomer.incarnation => {
                     return AddressOwner::Newcomer;
                 }
                 Ok(JoinCheck { node: 0, .. }) => return AddressOwner::Other,
                 Ok(JoinCheck { node, .. }) => return AddressOwner::Member(node),
                 Err(why) if began.elapsed() > ADDRESS_TIMEOUT => return AddressOwner::Nobody(why),
-                Err(_) => W::sleep(RETRY_PAUSE).await,
+                Err(_) => world::sleep(RETRY_PAUSE).await,
             }
         }
     }
@@ -200,12 +199,12 @@ impl<W: World> Controller<W> {
 
     /// Whether a node is connected. Waits until the connection to a dead machine would be lost.
     async fn stays_connected(&self, node: NodeId) -> bool {
-        let began = W::now();
+        let began = Instant::now();
         while node == self.host.node || self.host.peers.is_connected(node) {
             if began.elapsed() > DEAD_CONNECTION {
                 return true;
             }
-            W::sleep(RETRY_PAUSE).await;
+            world::sleep(RETRY_PAUSE).await;
         }
         false
     }
@@ -222,10 +221,10 @@ impl<W: World> Controller<W> {
         let checks = hosted.into_iter().map(|(name, id, hosts)| async move {
             let led = async {
                 while !self.confirms_leader(id, &hosts).await {
-                    W::sleep(RETRY_PAUSE).await;
+                    world::sleep(RETRY_PAUSE).await;
                 }
             };
-            W::timeout(LEADER_TIMEOUT, led).await.is_err().then_some(name)
+            world::timeout(LEADER_TIMEOUT, led).await.is_err().then_some(name)
         });
         join_all(checks).await.into_iter().flatten().collect()
     }

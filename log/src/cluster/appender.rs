@@ -17,13 +17,12 @@ use crate::{
     peer::PeerError,
     producer::{ProducerId, ProducerStamp, digest_of},
     stop::StopSignal,
-    world::{InstantOf, Rng, World},
+    world::{self, Instant, Rng},
 };
 use corduroy_proto::{
     Ack, NewRecord, Timestamp,
     v1::{self as pb, peer_request, peer_response},
 };
-use openraft_rt::Instant as _;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -44,9 +43,9 @@ const ATTEMPTS: u32 = 10;
 pub(super) const LOOKUP_TIME: Duration = Duration::from_secs(1);
 
 /// Appends to partitions at their leaders, for the application and for changes of the cluster map.
-pub(crate) struct Appender<W: World> {
-    host: Arc<NodeContext<W>>,
-    hosted: Arc<HostedPartitions<W>>,
+pub(crate) struct Appender {
+    host: Arc<NodeContext>,
+    hosted: Arc<HostedPartitions>,
     map: Arc<ClusterMap>,
     stopping: Arc<StopSignal>,
     producers: Mutex<BTreeMap<PartitionId, Arc<ProducerPool>>>,
@@ -78,7 +77,7 @@ struct LeasedStamp {
 }
 
 impl ProducerPool {
-    async fn lease(self: Arc<Self>, rng: &impl Rng) -> LeasedStamp {
+    async fn lease(self: Arc<Self>, rng: &dyn Rng) -> LeasedStamp {
         let permit = self.free.clone().acquire_owned().await.expect("the semaphore is never closed");
         let idle = self.idle.lock().expect("no panic while it is locked").pop();
         let new = || ProducerStamp { producer: ProducerId(rng.next_id()), epoch: 0, sequence: 0, wraps: false };
@@ -95,10 +94,10 @@ impl Drop for LeasedStamp {
     }
 }
 
-impl<W: World> Appender<W> {
+impl Appender {
     pub(crate) fn new(
-        host: Arc<NodeContext<W>>,
-        hosted: Arc<HostedPartitions<W>>,
+        host: Arc<NodeContext>,
+        hosted: Arc<HostedPartitions>,
         map: Arc<ClusterMap>,
         stopping: Arc<StopSignal>,
     ) -> Self {
@@ -116,7 +115,7 @@ impl<W: World> Appender<W> {
         records: &[NewRecord],
         timeout: Duration,
     ) -> Result<Ack, LogError> {
-        let began = W::now();
+        let began = Instant::now();
         let leased = self.lease((topic, id), timeout).await?;
         let options = AppendOptions { producer: options.producer.or(Some(leased.stamp)), ..options.clone() };
         let attempt = |node| self.append_at(node, (topic, id), records, &options);
@@ -125,7 +124,7 @@ impl<W: World> Appender<W> {
 
     /// Takes the stamp for a write to a partition. Waits while too many are in progress.
     async fn lease(&self, (topic, id): (&str, PartitionId), timeout: Duration) -> Result<LeasedStamp, LogError> {
-        W::timeout(timeout, self.pool(id).lease(&self.host.env.rng)).await.map_err(|_| {
+        world::timeout(timeout, self.pool(id).lease(&*self.host.env.rng)).await.map_err(|_| {
             let partition = id.partition();
             LogError::Unavailable(format!(
                 "{topic}/{partition}: {MAX_APPENDS} earlier writes of this node are not answered"
@@ -142,7 +141,7 @@ impl<W: World> Appender<W> {
         &self,
         (topic, id): (&str, PartitionId),
         replicas: &[NodeId],
-        (began, timeout): (InstantOf<W>, Duration),
+        (began, timeout): (Instant, Duration),
         attempt: impl Fn(NodeId) -> F,
     ) -> Result<T, LogError> {
         let attempt_timeout = timeout / ATTEMPTS;
@@ -157,7 +156,7 @@ impl<W: World> Appender<W> {
             let Some(node) = search.next_node(self.host.node, leader, &replicas) else {
                 return Err(LogError::Unavailable(format!("{topic}/{partition} has no replicas")));
             };
-            let error = match W::timeout(attempt_timeout, attempt(node)).await {
+            let error = match world::timeout(attempt_timeout, attempt(node)).await {
                 Ok(Ok(answer)) => {
                     pool.leader.store(node, Ordering::Relaxed);
                     return Ok(answer);
@@ -184,7 +183,7 @@ impl<W: World> Appender<W> {
                     error => error,
                 });
             }
-            W::sleep(pause).await;
+            world::sleep(pause).await;
         }
     }
 
@@ -269,7 +268,7 @@ fn is_temporary(error: &LogError) -> bool {
     )
 }
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// Appends records for another node, which believes that this one is the leader.
     pub(crate) async fn answer_append(&self, append: pb::AppendRecords) -> pb::RecordsAppended {
         let appended = match decode(append) {

@@ -14,9 +14,8 @@ use crate::{
     partition::Partition,
     peer::Peers,
     vitals::Vitals,
-    world::World,
+    world::{self, Instant},
 };
-use openraft_rt::Instant;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How often a node checks whether another node should lead one of its partitions.
@@ -36,30 +35,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Moves leadership between this node and the others.
-pub(crate) struct LeadershipBalancer<W: World> {
+pub(crate) struct LeadershipBalancer {
     me: NodeId,
-    vitals: Arc<Vitals<W>>,
-    peers: Arc<Peers<W>>,
-    hosted: Arc<HostedPartitions<W>>,
+    vitals: Arc<Vitals>,
+    peers: Arc<Peers>,
+    hosted: Arc<HostedPartitions>,
 }
 
-impl<W: World> LeadershipBalancer<W> {
-    pub(crate) fn new(
-        me: NodeId,
-        vitals: Arc<Vitals<W>>,
-        peers: Arc<Peers<W>>,
-        hosted: Arc<HostedPartitions<W>>,
-    ) -> Self {
+impl LeadershipBalancer {
+    pub(crate) fn new(me: NodeId, vitals: Arc<Vitals>, peers: Arc<Peers>, hosted: Arc<HostedPartitions>) -> Self {
         LeadershipBalancer { me, vitals, peers, hosted }
     }
 
     /// Transfers leadership to the preferred nodes until this node stops.
     pub(crate) async fn balance(self: Arc<Self>) {
-        let began = W::now();
+        let began = Instant::now();
         let mut stability: BTreeMap<NodeId, Stability> = BTreeMap::new();
         let mut offered: BTreeMap<PartitionId, Duration> = BTreeMap::new();
         for round in 0.. {
-            W::sleep(BALANCE_INTERVAL).await;
+            world::sleep(BALANCE_INTERVAL).await;
             let now = began.elapsed();
             // A node behind a broken link gets no leadership back.
             let detours = self.peers.router().detours();
@@ -86,7 +80,7 @@ impl<W: World> LeadershipBalancer<W> {
         round: usize,
         is_stable: &impl Fn(NodeId) -> bool,
         offered: &BTreeMap<PartitionId, Duration>,
-    ) -> Vec<(Partition<W>, NodeId)> {
+    ) -> Vec<(Partition, NodeId)> {
         let led = self.hosted.due(round).into_iter().filter(|partition| !offered.contains_key(&partition.id()));
         let led = led.filter(|partition| partition.order().first() != Some(&self.me));
         led.filter_map(|partition| {
@@ -98,7 +92,7 @@ impl<W: World> LeadershipBalancer<W> {
     }
 
     /// The other voters of a partition. `None`: this node does not lead it.
-    fn candidates(&self, partition: &Partition<W>, is_stable: &impl Fn(NodeId) -> bool) -> Option<Vec<Candidate>> {
+    fn candidates(&self, partition: &Partition, is_stable: &impl Fn(NodeId) -> bool) -> Option<Vec<Candidate>> {
         let matched = partition.match_indexes()?;
         let voters = partition.voters();
         let others = self.vitals.replicas(|node| voters.contains(node)).into_iter();
@@ -116,7 +110,7 @@ impl<W: World> LeadershipBalancer<W> {
 
     /// Transfers leadership of every partition that another node can take, for at most [`DRAIN_TIMEOUT`].
     pub(crate) async fn transfer_all(&self) {
-        let began = W::now();
+        let began = Instant::now();
         let mut offered: BTreeMap<PartitionId, Duration> = BTreeMap::new();
         loop {
             let now = began.elapsed();
@@ -141,11 +135,11 @@ impl<W: World> LeadershipBalancer<W> {
                 tracing::warn!(after = ?now, leads = open, "stopping while still leading partitions: no replica took over in time");
                 return;
             }
-            W::sleep(POLL_INTERVAL).await;
+            world::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn last_index<W: World>(partition: &Partition<W>) -> u64 {
+fn last_index(partition: &Partition) -> u64 {
     partition.last().map_or(0, |last| last.index)
 }

@@ -19,7 +19,7 @@ use crate::{
     peer::MemberList as _,
     raft,
     wal::Identity,
-    world::{Disk, World},
+    world::{self, Disk, DiskLock},
 };
 use corduroy_proto::v1::{NodeRegistered, ProtocolRaised, ServiceBuild, cluster_event::Event};
 use openraft_rt::Select2;
@@ -37,24 +37,24 @@ use std::{
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 /// The node's data directory: its identity and its lock.
-pub(crate) struct DataDir<W: World> {
+pub(crate) struct DataDir {
     pub dir: PathBuf,
     pub identity: Identity,
-    pub lock: Option<Arc<<W::Disk as Disk>::Lock>>,
+    pub lock: Option<Arc<Box<dyn DiskLock>>>,
 }
 
-impl<W: World> DataDir<W> {
-    fn set_joined(&mut self, disk: &W::Disk) -> io::Result<()> {
-        self.identity.set_joined(disk, &self.dir)
+impl DataDir {
+    fn set_joined(&mut self, disk: &Arc<dyn Disk>) -> io::Result<()> {
+        self.identity.set_joined(disk.as_ref(), &self.dir)
     }
 }
 
 /// Reconciles the partitions of this node with the cluster map.
-pub(crate) struct Controller<W: World> {
-    pub host: Arc<NodeContext<W>>,
-    pub hosted: Arc<HostedPartitions<W>>,
+pub(crate) struct Controller {
+    pub host: Arc<NodeContext>,
+    pub hosted: Arc<HostedPartitions>,
     pub map: Arc<ClusterMap>,
-    pub appender: Arc<Appender<W>>,
+    pub appender: Arc<Appender>,
     pub members: Arc<Members>,
     /// The addresses of this node.
     address: NodeAddress,
@@ -65,7 +65,7 @@ pub(crate) struct Controller<W: World> {
     builds: Vec<ServiceBuild>,
     /// The latest protocol version that this build knows.
     protocol: u32,
-    data: Mutex<DataDir<W>>,
+    data: Mutex<DataDir>,
     step: Mutex<&'static str>,
     /// Partitions that cannot be opened until an entry is repaired, each with its name and the reason.
     damaged: Mutex<BTreeMap<PartitionId, (String, String)>>,
@@ -101,15 +101,15 @@ struct MapView {
     plans: Plans,
 }
 
-impl<W: World> Controller<W> {
+impl Controller {
     pub(crate) fn new(
-        host: Arc<NodeContext<W>>,
-        hosted: Arc<HostedPartitions<W>>,
+        host: Arc<NodeContext>,
+        hosted: Arc<HostedPartitions>,
         map: Arc<ClusterMap>,
-        appender: Arc<Appender<W>>,
+        appender: Arc<Appender>,
         members: Arc<Members>,
         config: &Config,
-        data: DataDir<W>,
+        data: DataDir,
     ) -> Arc<Self> {
         let own = config.nodes.iter().find(|node| node.id == config.node).expect("the configuration was checked");
         Arc::new(Controller {
@@ -139,7 +139,7 @@ impl<W: World> Controller<W> {
     /// Checks that this node follows the cluster map, so that a topic which it lacks does not exist. The map must not be
     /// locked.
     pub(crate) fn check_follows_map(&self) -> Result<(), LogError> {
-        let follows = |cluster: Partition<W>| cluster.leader_term().is_some() || cluster.follows_leader();
+        let follows = |cluster: Partition| cluster.leader_term().is_some() || cluster.follows_leader();
         if self.step() == RUNNING && self.hosted.partition(PartitionId::CLUSTER).is_some_and(follows) {
             return Ok(());
         }
@@ -181,7 +181,7 @@ impl<W: World> Controller<W> {
         }
     }
 
-    fn data(&self) -> MutexGuard<'_, DataDir<W>> {
+    fn data(&self) -> MutexGuard<'_, DataDir> {
         self.data.lock().expect("the identity is written by one task")
     }
 
@@ -216,16 +216,16 @@ impl<W: World> Controller<W> {
             deployment: Deployment::default(),
             forced_term: None,
         };
-        self.open(PartitionId::CLUSTER, plan, Some(self.map.machine::<W>())).await?;
+        self.open(PartitionId::CLUSTER, plan, Some(self.map.machine())).await?;
         self.announce_opened();
-        drop(W::spawn(self.clone().register()));
-        drop(W::spawn(self.clone().raise_protocol()));
+        drop(world::spawn(self.clone().register()));
+        drop(world::spawn(self.clone().raise_protocol()));
         let mut seen = None;
         let mut resolved = 0;
         loop {
             let changed = self.map.wait(|map| (seen != Some(map.next)).then(|| self.view(map)));
             let MapView { next, is_removed, plans } =
-                match W::select2(pin!(changed), pin!(self.repaired(resolved))).await {
+                match world::select2(pin!(changed), pin!(self.repaired(resolved))).await {
                     Select2::First(view) => view,
                     Select2::Second(()) => self.view(&self.map.get()),
                 };
@@ -372,7 +372,7 @@ impl<W: World> Controller<W> {
         }
         self.hosted.insert(partition.clone());
         if is_founder {
-            drop(W::spawn(async move { partition.initialize(&founders).await }));
+            drop(world::spawn(async move { partition.initialize(&founders).await }));
         }
         Ok(())
     }
@@ -418,7 +418,7 @@ impl<W: World> Controller<W> {
         let mut pause = Duration::ZERO;
         loop {
             let found = self.map.wait(|map| self.is_registered(map).then_some(()));
-            if W::timeout(pause, found).await.is_ok() {
+            if world::timeout(pause, found).await.is_ok() {
                 // Otherwise a rollback after a crash would find its own old registration, and be ready while this one still counts.
                 if self.builds.iter().any(|build| build.event_format > 1) {
                     self.host.wal.write_committed_positions();
@@ -453,7 +453,7 @@ impl<W: World> Controller<W> {
                     Err(error) => tracing::debug!(%error, "raising the protocol version failed, retrying"),
                 }
             }
-            W::sleep(RETRY_PAUSE).await;
+            world::sleep(RETRY_PAUSE).await;
         }
     }
 }

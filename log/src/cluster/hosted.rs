@@ -4,7 +4,7 @@ use crate::{
     partition::Partition,
     peer::OnConnect,
     vitals::{QuietGroup, QuietGroups},
-    world::{InstantOf, World},
+    world::Instant,
 };
 use std::{
     collections::BTreeMap,
@@ -13,28 +13,22 @@ use std::{
 };
 
 /// The partitions of this node by id, shared by peers, clients and the controller.
-#[derive(Debug)]
-pub(crate) struct HostedPartitions<W: World> {
-    partitions: Mutex<BTreeMap<PartitionId, Partition<W>>>,
-    pub quiet: Arc<QuietGroups<InstantOf<W>>>,
+#[derive(Debug, Default)]
+pub(crate) struct HostedPartitions {
+    partitions: Mutex<BTreeMap<PartitionId, Partition>>,
+    pub quiet: Arc<QuietGroups<Instant>>,
 }
 
-impl<W: World> Default for HostedPartitions<W> {
-    fn default() -> Self {
-        HostedPartitions { partitions: Mutex::default(), quiet: Arc::default() }
-    }
-}
-
-impl<W: World> HostedPartitions<W> {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Partition<W>>> {
+impl HostedPartitions {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Partition>> {
         self.partitions.lock().expect("bookkeeping does not panic")
     }
 
-    pub(crate) fn partition(&self, id: PartitionId) -> Option<Partition<W>> {
+    pub(crate) fn partition(&self, id: PartitionId) -> Option<Partition> {
         self.lock().get(&id).cloned()
     }
 
-    pub(crate) fn all(&self) -> Vec<Partition<W>> {
+    pub(crate) fn all(&self) -> Vec<Partition> {
         self.lock().values().cloned().collect()
     }
 
@@ -46,12 +40,12 @@ impl<W: World> HostedPartitions<W> {
     }
 
     /// The partitions that are not quiet.
-    pub(crate) fn awake(&self) -> Vec<Partition<W>> {
+    pub(crate) fn awake(&self) -> Vec<Partition> {
         self.quiet.awake().into_iter().filter_map(|id| self.partition(id)).collect()
     }
 
     /// The partitions that a background task looks at in a round: those that are awake, and the others in turns.
-    pub(crate) fn due(&self, round: usize) -> Vec<Partition<W>> {
+    pub(crate) fn due(&self, round: usize) -> Vec<Partition> {
         self.quiet.due(round).into_iter().filter_map(|id| self.partition(id)).collect()
     }
 
@@ -62,7 +56,7 @@ impl<W: World> HostedPartitions<W> {
         groups: Vec<QuietGroup>,
         patience: Duration,
     ) -> Vec<QuietGroup> {
-        let mut others = self.quiet.record_heartbeat(leader, groups, W::now(), patience);
+        let mut others = self.quiet.record_heartbeat(leader, groups, Instant::now(), patience);
         others.retain(|(id, last)| !self.partition(*id).is_some_and(|here| here.quiesce_follower(leader, *last)));
         others
     }
@@ -77,12 +71,12 @@ impl<W: World> HostedPartitions<W> {
         })
     }
 
-    pub(crate) fn insert(&self, partition: Partition<W>) {
-        self.quiet.insert(partition.id(), W::now());
+    pub(crate) fn insert(&self, partition: Partition) {
+        self.quiet.insert(partition.id(), Instant::now());
         self.lock().insert(partition.id(), partition);
     }
 
-    pub(crate) fn remove(&self, id: PartitionId) -> Option<Partition<W>> {
+    pub(crate) fn remove(&self, id: PartitionId) -> Option<Partition> {
         self.quiet.remove(id);
         self.lock().remove(&id)
     }

@@ -9,7 +9,7 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     limits::MAX_MEMBERS,
     partition::{CommittedEntry, Machine, MachineImage, Table},
-    world::{Tasks, World},
+    world,
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -19,7 +19,6 @@ use corduroy_proto::{
 use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    marker::PhantomData,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
@@ -379,22 +378,21 @@ impl ClusterMap {
     }
 
     /// The state machine that updates this map from the records of `_cluster/0`.
-    pub(crate) fn machine<W: World>(self: &Arc<Self>) -> Box<dyn Machine> {
-        Box::new(MapUpdater { map: self.clone(), world: PhantomData::<W> })
+    pub(crate) fn machine(self: &Arc<Self>) -> Box<dyn Machine> {
+        Box::new(MapUpdater { map: self.clone() })
     }
 }
 
-struct MapUpdater<W> {
+struct MapUpdater {
     map: Arc<ClusterMap>,
-    world: PhantomData<W>,
 }
 
-impl<W: World> Machine for MapUpdater<W> {
+impl Machine for MapUpdater {
     fn apply(&mut self, CommittedEntry { base, batch, .. }: CommittedEntry<'_>) {
         match cluster_events(base, batch) {
             Ok(facts) => facts.into_iter().for_each(|(offset, event)| self.map.get().apply(offset, event)),
             // Skipping an event of a later version would make the maps of the nodes differ.
-            Err(what) => <W::Tasks as Tasks>::halt(Halt::UnknownEntry(format!("_cluster/0: {what}"))),
+            Err(what) => world::halt(Halt::UnknownEntry(format!("_cluster/0: {what}"))),
         }
         self.map.publish();
     }
@@ -420,7 +418,7 @@ impl<W: World> Machine for MapUpdater<W> {
     }
 
     fn detached(&self) -> Option<Box<dyn Machine>> {
-        Some(Arc::new(ClusterMap::default()).machine::<W>())
+        Some(Arc::new(ClusterMap::default()).machine())
     }
 }
 

@@ -11,14 +11,13 @@ use crate::{
     partition::Partition,
     vitals::GroupMembership,
     wal::Space,
-    world::{InstantOf, World},
+    world::{self, Instant},
 };
 use corduroy_proto::{
     Consistency,
     v1::{PartitionPlaced, cluster_event::Event},
 };
 use futures::future::join_all;
-use openraft_rt::Instant;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
@@ -60,22 +59,22 @@ const OFFER_RETRY: Duration = Duration::from_secs(2);
 const MAP_AGE: Duration = Duration::from_secs(1);
 
 /// Moves replicas, one step after the other.
-pub(crate) struct Mover<W: World> {
-    controller: Arc<Controller<W>>,
-    moves: Mutex<Moves<W>>,
+pub(crate) struct Mover {
+    controller: Arc<Controller>,
+    moves: Mutex<Moves>,
     /// While this node leads `_cluster/0`: since when members have been unable to take its entries.
-    absent_since: Mutex<BTreeMap<NodeId, InstantOf<W>>>,
+    absent_since: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// The partitions that this node leads and whose members are not as planned.
-type Moves<W> = BTreeMap<PartitionId, RunningMove<W>>;
+type Moves = BTreeMap<PartitionId, RunningMove>;
 
-struct RunningMove<W: World> {
+struct RunningMove {
     /// For operators. `None`: no replica moves, only members without a vote change.
     status: Option<Move>,
-    began: InstantOf<W>,
+    began: Instant,
     /// When the leadership was last offered to another node.
-    offered: Option<InstantOf<W>>,
+    offered: Option<Instant>,
 }
 
 /// The plan for a partition, and its replicas until that is reached.
@@ -85,16 +84,16 @@ struct Target {
 }
 
 /// A step that can be taken now.
-struct PossibleStep<W: World> {
-    partition: Partition<W>,
+struct PossibleStep {
+    partition: Partition,
     /// The membership from which it was decided.
     membership: GroupMembership,
     plan: GroupPlan,
     step: Step,
 }
 
-impl<W: World> Mover<W> {
-    pub(crate) fn new(controller: Arc<Controller<W>>) -> Arc<Self> {
+impl Mover {
+    pub(crate) fn new(controller: Arc<Controller>) -> Arc<Self> {
         Arc::new(Mover { controller, moves: Mutex::default(), absent_since: Mutex::default() })
     }
 
@@ -102,7 +101,7 @@ impl<W: World> Mover<W> {
     pub(crate) async fn run(self: Arc<Self>) {
         let mut quick_rounds = 0_u32;
         for round in 0.. {
-            W::sleep(if quick_rounds > 0 { QUICK_INTERVAL } else { INTERVAL }).await;
+            world::sleep(if quick_rounds > 0 { QUICK_INTERVAL } else { INTERVAL }).await;
             // A stopping node hands over everything it leads.
             if self.controller.host.vitals.is_leaving() {
                 self.lock().clear();
@@ -122,12 +121,12 @@ impl<W: World> Mover<W> {
         statuses.map(|(status, began)| Move { since: began.elapsed(), ..status }).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Moves<W>> {
+    fn lock(&self) -> MutexGuard<'_, Moves> {
         self.moves.lock().expect("no panic while it is locked")
     }
 
     /// Looks at the partitions that this node leads. Most are as planned, and cost little.
-    fn possible_steps(&self, round: usize) -> Vec<PossibleStep<W>> {
+    fn possible_steps(&self, round: usize) -> Vec<PossibleStep> {
         let partitions = self.controller.hosted.due(round);
         let mut targets = self.targets(partitions.iter());
         let is_map_current = self.is_map_current();
@@ -150,7 +149,7 @@ impl<W: World> Mover<W> {
                 false => Step::Wait("this node does not hear the leader of _cluster/0".into()),
             };
             let running = before.remove(&id);
-            let began = running.as_ref().map_or_else(W::now, |running| running.began);
+            let began = running.as_ref().map_or_else(Instant::now, |running| running.began);
             let mut offered = running.and_then(|running| running.offered);
             let status = move_status(&partition, from, &view, &step);
             let is_possible = match step {
@@ -159,7 +158,7 @@ impl<W: World> Mover<W> {
                 Step::Append { .. } | Step::Report(_) => true,
             };
             if matches!(step, Step::HandOver(_)) && is_possible {
-                offered = Some(W::now());
+                offered = Some(Instant::now());
             }
             moves.insert(id, RunningMove { status, began, offered });
             if is_possible {
@@ -170,7 +169,7 @@ impl<W: World> Mover<W> {
     }
 
     /// The plans of these partitions, from one version of the map. The order that a partition knows may be older.
-    fn targets<'a>(&self, partitions: impl Iterator<Item = &'a Partition<W>>) -> BTreeMap<PartitionId, Target> {
+    fn targets<'a>(&self, partitions: impl Iterator<Item = &'a Partition>) -> BTreeMap<PartitionId, Target> {
         let Controller { hosted, map, members, .. } = &*self.controller;
         let voters = hosted.partition(PartitionId::CLUSTER).map(|cluster| cluster.membership().voters);
         let from: Vec<NodeId> = voters.into_iter().flatten().next_back().unwrap_or_default().into_iter().collect();
@@ -205,13 +204,13 @@ impl<W: World> Mover<W> {
         present.retain(|other| other.condition.space != Space::Full);
         let is_absent = |node: &NodeId| *node != host.node && present.iter().all(|other| other.node != *node);
         for node in members.active().into_iter().filter(is_absent) {
-            since.insert(node, before.get(&node).copied().unwrap_or_else(W::now));
+            since.insert(node, before.get(&node).copied().unwrap_or_else(Instant::now));
         }
         Some(since.iter().map(|(node, since)| (*node, since.elapsed())).collect())
     }
 
     /// Drops the steps that come from an old map.
-    async fn still_planned(&self, steps: Vec<PossibleStep<W>>) -> Vec<PossibleStep<W>> {
+    async fn still_planned(&self, steps: Vec<PossibleStep>) -> Vec<PossibleStep> {
         if steps.is_empty() {
             return steps;
         }
@@ -221,7 +220,7 @@ impl<W: World> Mover<W> {
         }
         let targets = self.targets(steps.iter().map(|step| &step.partition));
         let is_planned =
-            |step: &PossibleStep<W>| targets.get(&step.partition.id()).is_some_and(|target| target.plan == step.plan);
+            |step: &PossibleStep| targets.get(&step.partition.id()).is_some_and(|target| target.plan == step.plan);
         steps.into_iter().filter(is_planned).collect()
     }
 
@@ -232,7 +231,7 @@ impl<W: World> Mover<W> {
     }
 
     /// The group as this node sees it. `None`: it does not lead any more.
-    fn view(&self, partition: &Partition<W>, plan: GroupPlan) -> Option<GroupView> {
+    fn view(&self, partition: &Partition, plan: GroupPlan) -> Option<GroupView> {
         let (matched, last) = partition.replicated()?;
         let (membership, answering) = (partition.membership(), partition.answering());
         let host = &self.controller.host;
@@ -249,7 +248,7 @@ impl<W: World> Mover<W> {
     }
 
     /// Takes a step. Returns whether it succeeded.
-    async fn take(&self, PossibleStep { partition, membership, step, .. }: PossibleStep<W>) -> bool {
+    async fn take(&self, PossibleStep { partition, membership, step, .. }: PossibleStep) -> bool {
         let taken = match step {
             Step::Append { voters, nodes } => {
                 tracing::info!(partition = %partition.name(), ?voters, ?nodes, "changing the members");
@@ -274,9 +273,9 @@ impl<W: World> Mover<W> {
 }
 
 /// Tells the cluster map that a partition has reached its target with these members.
-async fn report<W: World>(
-    controller: &Controller<W>,
-    partition: &Partition<W>,
+async fn report(
+    controller: &Controller,
+    partition: &Partition,
     reached: &GroupMembership,
     version: Offset,
 ) -> Result<(), String> {
@@ -291,7 +290,7 @@ async fn report<W: World>(
 }
 
 /// The state of a move, for operators. `None`: all planned voters vote already, and the map expects no report.
-fn move_status<W: World>(partition: &Partition<W>, from: Vec<NodeId>, view: &GroupView, step: &Step) -> Option<Move> {
+fn move_status(partition: &Partition, from: Vec<NodeId>, view: &GroupView, step: &Step) -> Option<Move> {
     let to = view.plan.voters.clone();
     let is_reached =
         view.membership.voters.len() == 1 && from.len() == to.len() && from.iter().all(|node| to.contains(node));

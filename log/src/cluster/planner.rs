@@ -10,7 +10,7 @@ use crate::{
     partition::Partition,
     peer::MemberList as _,
     vitals::GroupMembership,
-    world::{Clock, World},
+    world::{self, Clock},
 };
 use corduroy_proto::v1::{NodeRemoved, cluster_event::Event};
 use layout::{NodeStates, next_plans, wait_reasons};
@@ -22,19 +22,19 @@ mod layout;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Makes the plans, and removes nodes that nobody needs any more.
-pub(crate) struct Planner<W: World> {
-    controller: Arc<Controller<W>>,
+pub(crate) struct Planner {
+    controller: Arc<Controller>,
 }
 
-impl<W: World> Planner<W> {
-    pub(crate) fn new(controller: Arc<Controller<W>>) -> Arc<Self> {
+impl Planner {
+    pub(crate) fn new(controller: Arc<Controller>) -> Arc<Self> {
         Arc::new(Planner { controller })
     }
 
     /// Runs until it is dropped. Does nothing while another node leads `_cluster/0`.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            W::sleep(INTERVAL).await;
+            world::sleep(INTERVAL).await;
             let cluster = self.controller.hosted.partition(PartitionId::CLUSTER);
             // With a term, the map has all changes of earlier leaders.
             if let Some(cluster) = cluster.filter(|cluster| cluster.leader_term().is_some())
@@ -45,7 +45,7 @@ impl<W: World> Planner<W> {
         }
     }
 
-    async fn act(&self, cluster: &Partition<W>) -> Result<(), LogError> {
+    async fn act(&self, cluster: &Partition) -> Result<(), LogError> {
         let nodes = node_states(&self.controller);
         let plans = next_plans(&self.controller.map.get(), &nodes);
         for plan in plans {
@@ -66,7 +66,7 @@ impl<W: World> Planner<W> {
     }
 }
 
-fn node_states<W: World>(controller: &Controller<W>) -> NodeStates {
+fn node_states(controller: &Controller) -> NodeStates {
     let host = &controller.host;
     let (me, vitals) = (host.node, &host.vitals);
     let is_connected = |node: &NodeId| *node == me || host.peers.is_connected(*node);
@@ -80,7 +80,7 @@ fn node_states<W: World>(controller: &Controller<W>) -> NodeStates {
 }
 
 /// The partitions that should move, but cannot, with the reason. Empty unless this node leads `_cluster/0`.
-pub(crate) fn waiting_moves<W: World>(controller: &Controller<W>) -> Vec<Move> {
+pub(crate) fn waiting_moves(controller: &Controller) -> Vec<Move> {
     let cluster = controller.hosted.partition(PartitionId::CLUSTER);
     if cluster.is_none_or(|cluster| cluster.leader_term().is_none()) {
         return Vec::new();

@@ -14,7 +14,7 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     partition::{Partition, PartitionInfo, PurgeRules, RetentionDelay},
     wal::Space,
-    world::World,
+    world,
 };
 use corduroy_proto::{
     Retention,
@@ -45,21 +45,21 @@ const ERASE_SHARE: u32 = 20;
 const HELD_SEGMENTS: u64 = 1;
 
 /// Frees disk space.
-pub(crate) struct RetentionTask<W: World> {
-    controller: Arc<Controller<W>>,
+pub(crate) struct RetentionTask {
+    controller: Arc<Controller>,
 }
 
-impl<W: World> RetentionTask<W> {
-    pub(crate) fn new(controller: Arc<Controller<W>>) -> Self {
+impl RetentionTask {
+    pub(crate) fn new(controller: Arc<Controller>) -> Self {
         RetentionTask { controller }
     }
 
     /// Trims the partitions that this node leads, until it is dropped. This waits for other nodes.
     pub(crate) async fn run_trims(self) {
         for round in 0.. {
-            W::sleep(INTERVAL).await;
+            world::sleep(INTERVAL).await;
             let retentions = self.retentions();
-            let trim = async |partition: Partition<W>| {
+            let trim = async |partition: Partition| {
                 let retention = retentions.get(&partition.id().topic()).copied().unwrap_or_default();
                 // A restored cluster begins with one node, whose clock no other one checks.
                 if !self.controller.map.get().is_held {
@@ -82,7 +82,7 @@ impl<W: World> RetentionTask<W> {
     /// Purges logs, and removes replicas that have left, until it is dropped.
     pub(crate) async fn run_purges(self) {
         for round in 0.. {
-            W::sleep(INTERVAL).await;
+            world::sleep(INTERVAL).await;
             self.purge(round).await;
             if let Err(error) = self.remove_replicas().await {
                 tracing::debug!(%error, "cannot remove the files of a replica that has left, retrying");
@@ -143,12 +143,7 @@ impl<W: World> RetentionTask<W> {
     }
 
     /// Trims as far as possible. The error says why that is less than the retention allows.
-    async fn trim(
-        &self,
-        partition: &Partition<W>,
-        retention: Retention,
-        expired: Offset,
-    ) -> Result<(), RetentionDelay> {
+    async fn trim(&self, partition: &Partition, retention: Retention, expired: Offset) -> Result<(), RetentionDelay> {
         let PartitionInfo { id, topic, start, leader, .. } = partition.info();
         let leads = partition.leader_term().is_some();
         let is_low = self.controller.host.vitals.space() != Space::Plenty;
@@ -209,7 +204,7 @@ impl<W: World> RetentionTask<W> {
     }
 }
 
-impl<W: World> Controller<W> {
+impl Controller {
     /// The lowest offset up to which a partition of a service has read a source, and the name of that partition. `None`: no
     /// service listens.
     pub(crate) async fn slowest_listener(
@@ -237,7 +232,7 @@ impl<W: World> Controller<W> {
         request: &pb::SourceOffsetRequest,
     ) -> Result<Option<(Offset, String)>, String> {
         if let Some(here) = self.hosted.partition(listener)
-            && let Ok(Ok(offset)) = W::timeout(ASK_TIMEOUT, here.listener_offset(request)).await
+            && let Ok(Ok(offset)) = world::timeout(ASK_TIMEOUT, here.listener_offset(request)).await
         {
             return Ok(offset.zip(Some(name)));
         }

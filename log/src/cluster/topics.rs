@@ -5,21 +5,20 @@ use crate::{
     id::{NodeId, PartitionId},
     partition::AppendOptions,
     topic::{Topic, check_retention},
-    world::{Rng, World},
+    world::{self, Instant, Rng},
 };
 use bytes::Bytes;
 use corduroy_proto::{
     NewRecord, NewTopic, Retention,
     v1::{self as pb, ClusterEvent, cluster_event::Event},
 };
-use openraft_rt::Instant as _;
 use prost::Message as _;
 use std::time::Duration;
 
 /// Time to append an event, for which a leader may have to be elected first, and time to apply it on this node.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-impl<W: World> Controller<W> {
+impl Controller {
     /// Appends an event to `_cluster/0`, and waits until this node has applied it.
     pub(crate) async fn propose(&self, event: Event) -> Result<(), LogError> {
         let replicas = self.members.active();
@@ -28,7 +27,7 @@ impl<W: World> Controller<W> {
         let appended = self.appender.append(partition, &replicas, &AppendOptions::default(), &records, TIMEOUT).await;
         let offset = appended.map_err(add_likely_cause)?.first_offset;
         let applied = self.map.wait(|map| (map.next > offset).then_some(()));
-        let applied = W::timeout(TIMEOUT, applied).await;
+        let applied = world::timeout(TIMEOUT, applied).await;
         applied.map_err(|_| LogError::UnknownOutcome(format!("this node has not applied _cluster/0 up to {offset}")))
     }
 
@@ -108,7 +107,7 @@ impl<W: World> Controller<W> {
 
     /// A request that was delayed does not undo a later one: its sender may have given up, and gone on at another node.
     async fn alter(&self, name: &str, replication: u32, retention: Option<pb::Retention>) -> Result<Topic, LogError> {
-        let began = W::now();
+        let began = Instant::now();
         let topic_id = self.topic_id(name)?;
         loop {
             let alterations = self.map.get().topics.get(name).map(|plan| plan.alterations);
@@ -151,7 +150,7 @@ impl<W: World> Controller<W> {
     /// Makes sure that the map has all earlier changes. Does not wait for a link to heal.
     async fn refresh_map_in_time(&self) -> Result<(), LogError> {
         let late = || LogError::Unavailable(format!("no answer within {LOOKUP_TIME:?}"));
-        let refreshed = W::timeout(LOOKUP_TIME, Box::pin(self.refresh_map())).await;
+        let refreshed = world::timeout(LOOKUP_TIME, Box::pin(self.refresh_map())).await;
         refreshed.unwrap_or_else(|_| Err(late())).map_err(add_likely_cause)
     }
 }

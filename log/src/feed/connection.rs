@@ -5,7 +5,7 @@ use crate::{
     cluster::Members,
     id::{NodeId, Offset, PartitionId},
     peer::{self, Outbox, PeerDirectory, Router},
-    world::{Connection, Purpose, World},
+    world::{self, Connection, Purpose},
 };
 use corduroy_proto::v1::{FeedBatch, FeedClose, FeedCredit, FeedOpen, peer_message::Body};
 use futures::StreamExt as _;
@@ -21,9 +21,9 @@ use std::{
 use tokio::sync::{mpsc, oneshot};
 
 /// The connections to all other members, open or not.
-pub(crate) struct FeedConnections<W: World> {
-    router: Arc<Router<W>>,
-    directory: Arc<PeerDirectory<W>>,
+pub(crate) struct FeedConnections {
+    router: Arc<Router>,
+    directory: Arc<PeerDirectory>,
     members: Arc<Members>,
     /// By node. `None`: this node is stopping, and no connection may be added.
     open: Mutex<Option<BTreeMap<NodeId, PeerSlot>>>,
@@ -61,8 +61,8 @@ pub(crate) enum FeedMessage {
     Trimmed(Offset),
 }
 
-impl<W: World> FeedConnections<W> {
-    pub(crate) fn new(router: Arc<Router<W>>, directory: Arc<PeerDirectory<W>>, members: Arc<Members>) -> Arc<Self> {
+impl FeedConnections {
+    pub(crate) fn new(router: Arc<Router>, directory: Arc<PeerDirectory>, members: Arc<Members>) -> Arc<Self> {
         Arc::new(FeedConnections { router, directory, members, open: Mutex::new(Some(BTreeMap::new())) })
     }
 
@@ -82,7 +82,7 @@ impl<W: World> FeedConnections<W> {
     ) -> Result<Feed, String> {
         // In a task, because connecting holds locks that others need, and a subscriber may stop polling at any time.
         let this = self.clone();
-        let connected = W::spawn(async move { this.connection_to(node).await }).await;
+        let connected = world::spawn(async move { this.connection_to(node).await }).await;
         connected.map_err(|error| error.to_string())??.feed(partition, offset)
     }
 
@@ -108,16 +108,16 @@ impl<W: World> FeedConnections<W> {
         let (keep_open, mut closed) = oneshot::channel();
         let connection = Arc::new(FeedConnection {
             node: to.id,
-            outbox: Outbox::start::<W>(outgoing, self.directory.clone()),
+            outbox: Outbox::start(outgoing, self.directory.clone()),
             next: AtomicU64::new(1),
             open: Mutex::new(Some(OpenFeeds { feeds: BTreeMap::new(), _keep_open: keep_open })),
         });
         let weak = Arc::downgrade(&connection);
         let directory = self.directory.clone();
         let node = to.id;
-        drop(W::spawn(async move {
+        drop(world::spawn(async move {
             loop {
-                let packet = match W::select2(pin!(&mut closed), incoming.next()).await {
+                let packet = match world::select2(pin!(&mut closed), incoming.next()).await {
                     Select2::Second(Some(Ok(packet))) => packet,
                     Select2::First(_) | Select2::Second(_) => break,
                 };

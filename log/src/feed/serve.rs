@@ -6,7 +6,7 @@ use crate::{
     id::PartitionId,
     partition::{Partition, PlacedBatch},
     peer::PeerDirectory,
-    world::World,
+    world,
 };
 use corduroy_proto::v1::{
     FeedBatch, FeedBatches, FeedClose, FeedCredit, FeedEnd, FeedOpen, Packet, PeerMessage, peer_message::Body,
@@ -29,26 +29,21 @@ const MAX_BATCHES: usize = 1024;
 const _: () = assert!(MAX_BATCHES < corduroy_proto::packet::MAX_ELEMENTS);
 
 /// Serves the feeds of one connection. Dropping it ends them.
-pub(crate) struct FeedServer<W: World> {
-    hosted: Arc<HostedPartitions<W>>,
-    wire: PacketSender<W>,
+pub(crate) struct FeedServer {
+    hosted: Arc<HostedPartitions>,
+    wire: PacketSender,
     /// By feed id: where to send newly granted credit.
     feeds: Arc<Mutex<BTreeMap<u64, mpsc::UnboundedSender<u64>>>>,
 }
 
 /// Sends messages to the subscriber. Waits for the connection instead of queueing in memory.
-struct PacketSender<W: World> {
+#[derive(Clone)]
+struct PacketSender {
     outgoing: mpsc::Sender<Packet>,
-    directory: Arc<PeerDirectory<W>>,
+    directory: Arc<PeerDirectory>,
 }
 
-impl<W: World> Clone for PacketSender<W> {
-    fn clone(&self) -> Self {
-        PacketSender { outgoing: self.outgoing.clone(), directory: self.directory.clone() }
-    }
-}
-
-impl<W: World> PacketSender<W> {
+impl PacketSender {
     /// `false`: the connection is lost.
     async fn send(&self, body: Body) -> bool {
         let confirmed = self.directory.confirmed();
@@ -56,10 +51,10 @@ impl<W: World> PacketSender<W> {
     }
 }
 
-impl<W: World> FeedServer<W> {
+impl FeedServer {
     pub(crate) fn new(
-        hosted: Arc<HostedPartitions<W>>,
-        directory: Arc<PeerDirectory<W>>,
+        hosted: Arc<HostedPartitions>,
+        directory: Arc<PeerDirectory>,
         outgoing: mpsc::Sender<Packet>,
     ) -> Self {
         FeedServer { hosted, wire: PacketSender { outgoing, directory }, feeds: Arc::default() }
@@ -85,7 +80,7 @@ impl<W: World> FeedServer<W> {
         let offset = open.offset;
         let mut credit = Credit::default();
         credit.grant(open.credit);
-        drop(W::spawn(async move {
+        drop(world::spawn(async move {
             let end = match from {
                 Ok(partition) => {
                     let end = FeedTask { feed, wire: wire.clone(), granted, credit }.run(partition, offset).await;
@@ -101,7 +96,7 @@ impl<W: World> FeedServer<W> {
     }
 
     /// The local replica, if it reaches up to the requested offset.
-    fn source(&self, open: &FeedOpen) -> Result<Partition<W>, String> {
+    fn source(&self, open: &FeedOpen) -> Result<Partition, String> {
         let id = PartitionId(open.partition);
         let partition = self.hosted.partition(id).ok_or_else(|| format!("partition {id} is not running here"))?;
         let end = partition.applied_offset();
@@ -123,16 +118,16 @@ impl<W: World> FeedServer<W> {
     }
 }
 
-impl<W: World> Drop for FeedServer<W> {
+impl Drop for FeedServer {
     fn drop(&mut self) {
         self.feeds().clear();
     }
 }
 
 /// One feed and its credit.
-struct FeedTask<W: World> {
+struct FeedTask {
     feed: u64,
-    wire: PacketSender<W>,
+    wire: PacketSender,
     granted: mpsc::UnboundedReceiver<u64>,
     credit: Credit,
 }
@@ -163,10 +158,10 @@ enum Next {
     End(Option<LogError>),
 }
 
-impl<W: World> FeedTask<W> {
+impl FeedTask {
     /// Sends batches until the feed ends. Returns the reason, unless the subscriber closed the feed or the connection
     /// is lost.
-    async fn run(mut self, partition: Partition<W>, offset: u64) -> Option<FeedEnd> {
+    async fn run(mut self, partition: Partition, offset: u64) -> Option<FeedEnd> {
         let mut batches = partition.subscribe_batches(offset, MESSAGE_BYTES);
         drop(partition);
         loop {
@@ -175,7 +170,7 @@ impl<W: World> FeedTask<W> {
             }
             let next = loop {
                 let granted = pin!(self.granted.recv());
-                match W::select2(granted, batches.next()).await {
+                match world::select2(granted, batches.next()).await {
                     Select2::First(Some(bytes)) => self.credit.grant(bytes),
                     Select2::First(None) => break Next::End(None),
                     Select2::Second(Some(Ok(batches))) => break Next::Batches(batches),

@@ -5,7 +5,8 @@ use crate::{
     error::LogError,
     id::{NodeId, Offset},
     log::Log,
-    testing::{Sim, SimCluster, SimTasks, SimWorld, rounds},
+    testing::{Sim, SimCluster, rounds},
+    world,
 };
 use corduroy_proto::{Consistency, Record};
 use futures::{FutureExt as _, StreamExt as _};
@@ -35,7 +36,7 @@ impl Subscriber {
     fn on(cluster: &SimCluster, node: NodeId) -> Self {
         let subscriber = Subscriber::default();
         let into = subscriber.0.clone();
-        drop(cluster.on(node, async move |log: Log<SimWorld>| {
+        drop(cluster.on(node, async move |log: Log| {
             let mut subscription = log.subscribe(TOPIC, 0, 0).unwrap();
             loop {
                 let records = subscription.next().await.unwrap();
@@ -78,7 +79,7 @@ impl Subscriber {
 async fn append(cluster: &SimCluster, from: usize, records: usize) {
     for number in from..from + records {
         let append = cluster.append(TOPIC, 0, vec![NewRecord::new(format!("{number}"))]);
-        SimTasks::timeout(Duration::from_secs(2), append).await.ok();
+        world::timeout(Duration::from_secs(2), append).await.ok();
     }
 }
 
@@ -212,17 +213,17 @@ fn idle_subscriber_is_sent_at_most_its_window() {
         }
         let leader = cluster.await_leader(TOPIC, 0).await;
         assert!(replicas.contains(&leader));
-        let result = cluster.on(remote, async move |log: Log<SimWorld>| {
+        let result = cluster.on(remote, async move |log: Log| {
             let (id, _) = log.find(TOPIC, 0).unwrap();
             let mut feed = log.feeds().open(leader, id, 0).await.unwrap();
             let mut received = Vec::new();
             for granted in [0, 0, 300_000, 1] {
-                SimTasks::sleep(Duration::from_secs(5)).await;
+                world::sleep(Duration::from_secs(5)).await;
                 feed.grant(granted);
-                SimTasks::sleep(Duration::from_secs(5)).await;
+                world::sleep(Duration::from_secs(5)).await;
                 let mut bytes = 0;
                 while let Ok(Some(FeedMessage::Batches(batches))) =
-                    SimTasks::timeout(Duration::from_millis(1), feed.next()).await
+                    world::timeout(Duration::from_millis(1), feed.next()).await
                 {
                     bytes += batches.iter().map(|batch| batch.payload.len() as u64).sum::<u64>();
                 }
@@ -247,15 +248,13 @@ fn partition_bounds_are_known_on_nodes_without_replica() {
     sim.run(async {
         let (cluster, _, remote) = cluster_of_six(&sim).await;
         append(&cluster, 0, 30).await;
-        let bounds =
-            |consistency| cluster.on(remote, async move |log: Log<SimWorld>| log.offsets(TOPIC, 0, consistency).await);
+        let bounds = |consistency| cluster.on(remote, async move |log: Log| log.offsets(TOPIC, 0, consistency).await);
         assert_eq!(bounds(Consistency::Linearizable).await.unwrap(), Ok(0..30));
         assert_eq!(bounds(Consistency::Session(30)).await.unwrap(), Ok(0..30));
         assert!(bounds(Consistency::Stale).await.unwrap().is_ok_and(|kept| kept.start == 0 && kept.end <= 30));
-        let unknown =
-            cluster.on(remote, async |log: Log<SimWorld>| log.offsets("nothing", 0, Consistency::Stale).await);
+        let unknown = cluster.on(remote, async |log: Log| log.offsets("nothing", 0, Consistency::Stale).await);
         assert_eq!(unknown.await.unwrap(), Err(LogError::UnknownTopic("nothing".into())));
-        let out_of_range = cluster.on(remote, async |log: Log<SimWorld>| log.subscribe(TOPIC, 1, 0).map(drop));
+        let out_of_range = cluster.on(remote, async |log: Log| log.subscribe(TOPIC, 1, 0).map(drop));
         assert!(matches!(out_of_range.await.unwrap(), Err(LogError::PartitionOutOfRange { .. })));
     });
 }
@@ -268,7 +267,7 @@ fn subscription_may_start_inside_batch_or_past_end() {
         let batch = |name: &str| (0..10).map(|number| NewRecord::new(format!("{name}{number}"))).collect::<Vec<_>>();
         cluster.append(TOPIC, 0, batch("a")).await.unwrap();
         let first = |offset: Offset| {
-            cluster.on(remote, async move |log: Log<SimWorld>| {
+            cluster.on(remote, async move |log: Log| {
                 let batches = log.subscribe(TOPIC, 0, offset)?.next_batches().await?;
                 let records = log.subscribe(TOPIC, 0, offset)?.next().await?;
                 Ok::<_, LogError>((batches[0].base, records[0].value.clone()))
@@ -288,7 +287,7 @@ fn subscription_ends_with_its_topic_or_node() {
     sim.run(async {
         let (cluster, replicas, remote) = cluster_of_six(&sim).await;
         let ended = |cluster: &SimCluster| {
-            cluster.on(remote, async |log: Log<SimWorld>| {
+            cluster.on(remote, async |log: Log| {
                 let mut subscription = log.subscribe(TOPIC, 0, 0)?;
                 loop {
                     subscription.next().await?;
@@ -302,23 +301,23 @@ fn subscription_ends_with_its_topic_or_node() {
         // The subscriber's node learns of both changes at once. It must not continue in the new topic.
         cluster.pause(remote);
         sim.sleep(Duration::from_secs(2)).await;
-        let recreated = cluster.on(replicas[0], async |log: Log<SimWorld>| {
+        let recreated = cluster.on(replicas[0], async |log: Log| {
             log.delete_topic(TOPIC).await?;
             log.create_topic(NewTopic::new(TOPIC, 1)).await
         });
         recreated.await.unwrap().unwrap();
         cluster.resume(remote);
-        let by_topic = SimTasks::timeout(Duration::from_secs(60), by_topic).await.expect("the subscription ends");
+        let by_topic = world::timeout(Duration::from_secs(60), by_topic).await.expect("the subscription ends");
         assert_eq!(by_topic.unwrap(), Err(LogError::UnknownTopic(TOPIC.into())));
         sim.sleep(Duration::from_secs(1)).await;
         let by_node = ended(&cluster);
         append(&cluster, 0, 5).await;
-        cluster.on(remote, async |log: Log<SimWorld>| log.shutdown().await).await.unwrap();
+        cluster.on(remote, async |log: Log| log.shutdown().await).await.unwrap();
         assert!(matches!(by_node.await.unwrap(), Err(LogError::Stopped(_))));
 
         // A connection that is being opened while its node stops is closed, too.
         let source = replicas[1];
-        let opened = cluster.on(replicas[0], async move |log: Log<SimWorld>| {
+        let opened = cluster.on(replicas[0], async move |log: Log| {
             let (id, _) = log.find(TOPIC, 0).unwrap();
             let (opened, ()) = futures::join!(log.feeds().open(source, id, 0), async { log.feeds().stop() });
             opened.map(drop)
@@ -354,11 +353,11 @@ fn idle_subscription_does_not_block_others() {
     sim.run(async {
         let (cluster, _, remote) = cluster_of_six(&sim).await;
         cluster.append(TOPIC, 0, vec![NewRecord::new("first")]).await.unwrap();
-        let read = cluster.on(remote, async |log: Log<SimWorld>| {
+        let read = cluster.on(remote, async |log: Log| {
             let mut idle = Box::pin(log.subscribe(TOPIC, 0, 0).unwrap().into_stream());
             assert!(idle.next().now_or_never().is_none(), "it has to connect first");
             let mut other = log.subscribe(TOPIC, 0, 0).unwrap();
-            let records = SimTasks::timeout(Duration::from_secs(5), other.next()).await.expect("it is not blocked");
+            let records = world::timeout(Duration::from_secs(5), other.next()).await.expect("it is not blocked");
             [records.unwrap(), idle.next().await.unwrap().unwrap()]
         });
         for records in read.await.expect("the node lives") {

@@ -22,7 +22,7 @@ use crate::{
     peer::Peers,
     raft,
     vitals::{Processes, death_reports::Witnesses},
-    world::World,
+    world,
 };
 use corduroy_proto::v1::LastLog;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -30,21 +30,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 /// How often a group without a leader is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-struct Failover<W: World> {
+struct Failover {
     me: NodeId,
-    processes: Arc<Processes<W>>,
-    peers: Arc<Peers<W>>,
-    hosted: Arc<HostedPartitions<W>>,
+    processes: Arc<Processes>,
+    peers: Arc<Peers>,
+    hosted: Arc<HostedPartitions>,
     campaigns: BTreeMap<PartitionId, FailoverCampaign>,
 }
 
 /// Replaces leaders whose process has died, until this node stops.
-pub(crate) async fn fail_over<W: World>(
-    me: NodeId,
-    processes: Arc<Processes<W>>,
-    peers: Arc<Peers<W>>,
-    hosted: Arc<HostedPartitions<W>>,
-) {
+pub(crate) async fn fail_over(me: NodeId, processes: Arc<Processes>, peers: Arc<Peers>, hosted: Arc<HostedPartitions>) {
     let mut failover = Failover { me, processes, peers, hosted, campaigns: BTreeMap::new() };
     loop {
         failover.processes.changed().await;
@@ -52,7 +47,7 @@ pub(crate) async fn fail_over<W: World>(
         while !failover.campaigns.is_empty() {
             let changed = failover.processes.changed();
             // Check after either event: the check is the same.
-            W::timeout(POLL_INTERVAL, changed).await.ok();
+            world::timeout(POLL_INTERVAL, changed).await.ok();
             failover.check().await;
         }
     }
@@ -66,7 +61,7 @@ struct Candidacy {
     rank: u32,
 }
 
-impl<W: World> Failover<W> {
+impl Failover {
     async fn check(&mut self) {
         let partitions = self.hosted.all();
         if let Some(report) = self.processes.update_report(|node| logs_led_by(&partitions, node)) {
@@ -85,7 +80,7 @@ impl<W: World> Failover<W> {
     }
 
     /// Starts, continues or ends the campaign for one partition.
-    async fn advance(&self, partition: &Partition<W>, before: Option<FailoverCampaign>) -> Option<FailoverCampaign> {
+    async fn advance(&self, partition: &Partition, before: Option<FailoverCampaign>) -> Option<FailoverCampaign> {
         let vote = partition.vote();
         let now = self.processes.now();
         let mut campaign = match before {
@@ -106,7 +101,7 @@ impl<W: World> Failover<W> {
 
     /// Starts a campaign if a majority reports that the leader's process has died, and its lease has not been lifted
     /// yet.
-    async fn start(&self, partition: &Partition<W>) -> Option<FailoverCampaign> {
+    async fn start(&self, partition: &Partition) -> Option<FailoverCampaign> {
         let dead = partition.vote();
         if !dead.committed || dead.node == self.me || partition.is_lease_revoked(dead) {
             return None;
@@ -118,7 +113,7 @@ impl<W: World> Failover<W> {
     }
 
     /// This node's candidacy. `None` while no majority of the voters reports the leader's process dead.
-    fn candidacy(&self, partition: &Partition<W>, dead: NodeId) -> Option<Candidacy> {
+    fn candidacy(&self, partition: &Partition, dead: NodeId) -> Option<Candidacy> {
         let voters = partition.voters();
         let (run, witnesses) = self.processes.witnesses(dead, &voters, partition.id())?;
         let rank = rank(self.me, partition.last(), dead, &witnesses, &voters.in_order(&partition.order()));
@@ -127,7 +122,7 @@ impl<W: World> Failover<W> {
 }
 
 /// The last log id of each partition that a node leads.
-fn logs_led_by<W: World>(partitions: &[Partition<W>], node: NodeId) -> Vec<LastLog> {
+fn logs_led_by(partitions: &[Partition], node: NodeId) -> Vec<LastLog> {
     let led = partitions.iter().filter(|partition| partition.vote().node == node);
     led.map(|partition| LastLog {
         partition: partition.id().0,

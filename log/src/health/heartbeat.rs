@@ -29,9 +29,8 @@ use crate::{
     peer::Peers,
     timing::Timing,
     vitals::Vitals,
-    world::{InstantOf, World},
+    world::{self, Instant},
 };
-use openraft_rt::Instant as _;
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How long the heartbeats of all groups are collected before they are sent together. The groups need some time to
@@ -92,30 +91,30 @@ impl TimerStarts {
 }
 
 /// A replica's wait for its next election, while all peers are slow.
-struct Turn<W: World> {
+struct Turn {
     /// The wait begins again when the vote changes.
     vote: Vote,
-    since: InstantOf<W>,
+    since: Instant,
     /// An election may be under way.
     is_repeat: bool,
 }
 
-impl<W: World> Turn<W> {
-    fn is_due(&self, partition: &Partition<W>, lease: Duration, patience: Duration) -> bool {
+impl Turn {
+    fn is_due(&self, partition: &Partition, lease: Duration, patience: Duration) -> bool {
         let rank = partition.rank(self.vote.committed.then_some(self.vote.node));
         self.since.elapsed() >= lease + (rank + u32::from(self.is_repeat)) * patience / 2
     }
 }
 
 /// Starts the elections of the replicas that miss their leader.
-struct Elections<W: World> {
+struct Elections {
     lease: Duration,
     starts: TimerStarts,
-    turns: BTreeMap<PartitionId, Turn<W>>,
+    turns: BTreeMap<PartitionId, Turn>,
 }
 
-impl<W: World> Elections<W> {
-    fn start_timers(&mut self, missing: &[Partition<W>]) {
+impl Elections {
+    fn start_timers(&mut self, missing: &[Partition]) {
         self.turns.clear();
         let stopped = missing.iter().filter(|partition| !partition.is_election_timer_running());
         for partition in stopped.take_while(|_| self.starts.take()) {
@@ -123,17 +122,17 @@ impl<W: World> Elections<W> {
         }
     }
 
-    fn take_turns(&mut self, missing: &[Partition<W>], patience: Duration) {
+    fn take_turns(&mut self, missing: &[Partition], patience: Duration) {
         let mut before = std::mem::take(&mut self.turns);
         for partition in missing {
             partition.set_election_timer_running(false);
             let vote = partition.vote();
             let waiting = before.remove(&partition.id()).filter(|turn| turn.vote == vote);
-            let mut turn = waiting.unwrap_or_else(|| Turn { vote, since: W::now(), is_repeat: !vote.committed });
+            let mut turn = waiting.unwrap_or_else(|| Turn { vote, since: Instant::now(), is_repeat: !vote.committed });
 
             if turn.is_due(partition, self.lease, patience) && self.starts.take() {
                 partition.try_election();
-                turn = Turn { vote, since: W::now(), is_repeat: true };
+                turn = Turn { vote, since: Instant::now(), is_repeat: true };
             }
             self.turns.insert(partition.id(), turn);
         }
@@ -141,17 +140,17 @@ impl<W: World> Elections<W> {
 }
 
 /// Sends heartbeats and starts election timers until the node stops.
-pub(crate) async fn run_heartbeats<W: World>(
+pub(crate) async fn run_heartbeats(
     me: NodeId,
     timing: Timing,
-    vitals: Arc<Vitals<W>>,
-    peers: Arc<Peers<W>>,
-    hosted: Arc<HostedPartitions<W>>,
+    vitals: Arc<Vitals>,
+    peers: Arc<Peers>,
+    hosted: Arc<HostedPartitions>,
 ) {
     let starts = TimerStarts(TimerStarts::BURST);
     let mut elections = Elections { lease: timing.election_max, starts, turns: BTreeMap::new() };
     loop {
-        W::sleep(timing.heartbeat).await;
+        world::sleep(timing.heartbeat).await;
         elections.starts.refill();
         send_quiet_heartbeats(&vitals, &peers, &hosted);
         let mut led = Vec::new();
@@ -186,15 +185,15 @@ pub(crate) async fn run_heartbeats<W: World>(
 }
 
 /// Wakes the quiet groups that have lost contact, and sends the heartbeats of the others that this node leads.
-fn send_quiet_heartbeats<W: World>(vitals: &Vitals<W>, peers: &Peers<W>, hosted: &HostedPartitions<W>) {
-    let now = W::now();
+fn send_quiet_heartbeats(vitals: &Vitals, peers: &Peers, hosted: &HostedPartitions) {
+    let now = Instant::now();
     for (follower, mut groups) in hosted.quiet.tick(now, |peer| peers.router().patience(peer)) {
         let Some(link) = peers.link(follower) else { continue };
         if vitals.is_disk_overdue() {
             groups.retain(|(id, _)| hosted.partition(*id).is_some_and(|partition| !partition.is_silent()));
         }
         let quiet = hosted.quiet.clone();
-        drop(W::spawn(async move {
+        drop(world::spawn(async move {
             if let Some(refused) = link.send_quiet_heartbeat(&groups).await {
                 quiet.record_answer(follower, &groups, &refused, now);
             }
@@ -203,7 +202,7 @@ fn send_quiet_heartbeats<W: World>(vitals: &Vitals<W>, peers: &Peers<W>, hosted:
 }
 
 /// Sends the heartbeats of the groups that this node leads, and that are awake.
-async fn send_heartbeats<W: World>(me: NodeId, led: &[Partition<W>], peers: &Peers<W>) {
+async fn send_heartbeats(me: NodeId, led: &[Partition], peers: &Peers) {
     let mut counts = BTreeMap::new();
     // Learners get heartbeats, too.
     for follower in led.iter().flat_map(|partition| partition.members()).filter(|member| *member != me) {
@@ -213,7 +212,7 @@ async fn send_heartbeats<W: World>(me: NodeId, led: &[Partition<W>], peers: &Pee
     for partition in led {
         partition.send_heartbeat();
     }
-    W::sleep(COLLECT_TIME).await;
+    world::sleep(COLLECT_TIME).await;
     peers.flush_beats();
 }
 

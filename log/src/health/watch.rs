@@ -10,9 +10,8 @@ use crate::{
         Leaderships, Vitals,
         judge::{Condition, Fitness, may_campaign, successor},
     },
-    world::{InstantOf, Tasks, World},
+    world::{self, Instant},
 };
-use openraft_rt::Instant;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -34,29 +33,29 @@ const LONG_LEADERLESS: Duration = Duration::from_secs(10);
 /// Transfers started per check. The elections of too many groups at once would wait for each other's votes.
 const MAX_OFFERS: usize = 32;
 
-struct Watch<W: World> {
-    vitals: Arc<Vitals<W>>,
-    peers: Arc<Peers<W>>,
-    hosted: Arc<HostedPartitions<W>>,
+struct Watch {
+    vitals: Arc<Vitals>,
+    peers: Arc<Peers>,
+    hosted: Arc<HostedPartitions>,
     /// The condition last sent to the peers, and when.
-    announced: (Condition, InstantOf<W>),
+    announced: (Condition, Instant),
     /// When each partition was last offered to another node.
-    offered: BTreeMap<PartitionId, InstantOf<W>>,
+    offered: BTreeMap<PartitionId, Instant>,
     /// Since when this node has not led each partition. Kept only while this node is unhealthy.
-    following: BTreeMap<PartitionId, InstantOf<W>>,
+    following: BTreeMap<PartitionId, Instant>,
     /// The partitions that were reported as halted.
     halted: BTreeSet<PartitionId>,
     /// Whether this node was unhealthy at the last check.
     unhealthy: bool,
     /// When the clock reading was last sent to the peers.
-    clock_sent: InstantOf<W>,
+    clock_sent: Instant,
     /// What the peers were told that this node leads.
     led: Leaderships,
 }
 
 /// Watches this node until it stops.
-pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>, hosted: Arc<HostedPartitions<W>>) {
-    let now = W::now();
+pub(crate) async fn watch(vitals: Arc<Vitals>, peers: Arc<Peers>, hosted: Arc<HostedPartitions>) {
+    let now = Instant::now();
     let announced = (Condition::default(), now);
     let offered = BTreeMap::new();
     let following = BTreeMap::new();
@@ -77,7 +76,7 @@ pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>
     };
     let mut rotated = now;
     for round in 0.. {
-        W::sleep(POLL_INTERVAL).await;
+        world::sleep(POLL_INTERVAL).await;
         if round % POLLS_PER_QUIET_CHECK == 0 {
             let due = watch.hosted.due(round / POLLS_PER_QUIET_CHECK);
             due.iter().for_each(Partition::wake_if_changed);
@@ -88,12 +87,12 @@ pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>
         watch.peers.give_up_replaced_leaders();
         if rotated.elapsed() >= ROTATION_INTERVAL {
             watch.vitals.telemetry.rotate();
-            rotated = W::now();
+            rotated = Instant::now();
         }
         let timeouts = watch.vitals.timeouts();
         let waited = watch.vitals.disk_busy_for().unwrap_or_default();
         if waited > timeouts.failed {
-            W::Tasks::halt(Halt::DiskFailed(format!(
+            world::halt(Halt::DiskFailed(format!(
                 "the disk has not finished a write within {waited:.1?}; the limit is {:?}",
                 timeouts.failed
             )));
@@ -103,10 +102,10 @@ pub(crate) async fn watch<W: World>(vitals: Arc<Vitals<W>>, peers: Arc<Peers<W>>
     }
 }
 
-impl<W: World> Watch<W> {
+impl Watch {
     /// Tells the peers if this node has begun or ceased to lead any of these partitions.
-    fn announce_leaderships(&mut self, running: &[Partition<W>], closed: &[PartitionId]) {
-        let term_of = |partition: &Partition<W>| partition.raft().as_leader().ok().map(|leader| leader.term());
+    fn announce_leaderships(&mut self, running: &[Partition], closed: &[PartitionId]) {
+        let term_of = |partition: &Partition| partition.raft().as_leader().ok().map(|leader| leader.term());
         let running = running.iter().map(|partition| (partition.id(), term_of(partition)));
         let mut has_changed = false;
         for (id, term) in running.chain(closed.iter().map(|id| (*id, None))) {
@@ -136,7 +135,7 @@ impl<W: World> Watch<W> {
     async fn check(&mut self, stuck: bool) {
         if self.clock_sent.elapsed() >= CLOCK_INTERVAL {
             self.peers.announce_clock(self.vitals.wall());
-            self.clock_sent = W::now();
+            self.clock_sent = Instant::now();
             self.report_halted();
         }
         let own = self.vitals.own_condition();
@@ -153,7 +152,7 @@ impl<W: World> Watch<W> {
         }
         if own != self.announced.0 || !own.is_healthy() && self.announced.1.elapsed() > ANNOUNCE_INTERVAL {
             self.peers.announce(own);
-            self.announced = (own, W::now());
+            self.announced = (own, Instant::now());
         }
         let mut gives_up = false;
         for partition in self.hosted.awake() {
@@ -199,7 +198,7 @@ impl<W: World> Watch<W> {
             let me = Fitness { space, stuck, stalled, clock_wrong };
             if let Some(to) = successor(me, &voters, &others) {
                 offers += 1;
-                self.offered.insert(partition.id(), W::now());
+                self.offered.insert(partition.id(), Instant::now());
                 if stalled {
                     self.vitals.note_stall();
                 }
@@ -208,16 +207,16 @@ impl<W: World> Watch<W> {
         }
     }
 
-    fn is_long_leaderless(&mut self, partition: &Partition<W>) -> bool {
+    fn is_long_leaderless(&mut self, partition: &Partition) -> bool {
         if partition.leader_term().is_some() {
             self.following.remove(&partition.id());
             return false;
         }
-        let following = self.following.entry(partition.id()).or_insert_with(W::now).elapsed();
+        let following = self.following.entry(partition.id()).or_insert_with(Instant::now).elapsed();
         partition.since_leader_heard().map_or(following, |heard| heard.min(following)) > LONG_LEADERLESS
     }
 
-    async fn offer(&self, partition: &Partition<W>, to: u64, me: Fitness) {
+    async fn offer(&self, partition: &Partition, to: u64, me: Fitness) {
         tracing::warn!(partition = %partition.name(), to, space = ?me.space, stuck = me.stuck, stalled = me.stalled, clock_wrong = me.clock_wrong, "transferring leadership to a healthier node");
         partition.transfer_leadership(to).await;
     }
@@ -227,7 +226,7 @@ impl<W: World> Watch<W> {
 mod tests {
     use crate::{
         Log, NewTopic,
-        testing::{Sim, SimCluster, SimWorld},
+        testing::{Sim, SimCluster},
     };
     use std::time::Duration;
 
@@ -253,7 +252,7 @@ mod tests {
             if !is_announced {
                 sim.reset(leader, third);
             }
-            let transfer = async move |log: Log<SimWorld>| {
+            let transfer = async move |log: Log| {
                 log.partition("order", 0).unwrap().transfer_leadership(target).await;
             };
             cluster.on(leader, transfer).await.expect("the node lives");

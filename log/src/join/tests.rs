@@ -1,6 +1,6 @@
 //! A newcomer without a cluster. `tests/simulation/join.rs` has the tests with one.
 use super::*;
-use crate::testing::{Sim, SimWorld};
+use crate::{testing::Sim, world};
 
 const CLUSTER: ClusterId = ClusterId([9; 16]);
 
@@ -24,7 +24,7 @@ fn waiting_newcomer_reports_the_reason_at_once_and_every_ten_seconds() {
         let waiting = sim.spawn_on(4, async move {
             let mut reports = Vec::new();
             let joining = join(request("node-1", "node-4", "node-4"), &env, |why| reports.push(why.to_owned()));
-            assert!(SimWorld::timeout(Duration::from_secs(25), joining).await.is_err());
+            assert!(world::timeout(Duration::from_secs(25), joining).await.is_err());
             reports
         });
         let reports = waiting.await.expect("it ends");
@@ -39,12 +39,12 @@ fn member_needs_no_network_and_never_gets_a_second_id() {
     sim.run(async {
         let env = sim.env(4);
         let dir = Path::new("/data");
-        let (mut identity, lock) = Identity::open(&env.disk, dir, CLUSTER, 3, [7; 16]).unwrap();
+        let (mut identity, lock) = Identity::open(&*env.disk, dir, CLUSTER, 3, [7; 16]).unwrap();
         drop(lock);
         let again = async || join(request("nowhere", "node-4", "node-4"), &env, |_| {}).await;
         let refused = again().await.unwrap_err().to_string();
         assert!(refused.starts_with("/data belongs to node 3, which was never part of its cluster"), "{refused}");
-        identity.set_joined(&env.disk, dir).unwrap();
+        identity.set_joined(&*env.disk, dir).unwrap();
         let member = JoinedNode { id: 3, incarnation: [7; 16], nodes: Vec::new() };
         assert_eq!(again().await.unwrap(), member);
     });

@@ -1,18 +1,13 @@
 //! Reads and changes the access grants of the cluster.
 use super::Log;
-use crate::{
-    access::AccessGrant,
-    cluster::CLUSTER_TOPIC,
-    error::LogError,
-    world::{Clock as _, World},
-};
+use crate::{access::AccessGrant, cluster::CLUSTER_TOPIC, error::LogError, world::Clock as _};
 use corduroy_proto::{
     Consistency, Timestamp,
     v1::{AccessChanged, AccessRenewed, AccessRevoked, ReplacedToken, cluster_event::Event},
 };
 use std::time::Duration;
 
-impl<W: World> Log<W> {
+impl Log {
     /// Makes sure that this node knows every change of access that was made before this call.
     ///
     /// # Errors

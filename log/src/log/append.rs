@@ -5,11 +5,10 @@ use crate::{
     error::LogError,
     id::{Offset, PartitionId},
     partition::{AppendOptions, Expect, check_key_placement},
-    world::World,
 };
 use corduroy_proto::{Ack, NewRecord, partition_for_batch};
 
-impl<W: World> Log<W> {
+impl Log {
     /// Appends records to a topic, as one batch. Works on every node: it finds the leader, and tries again if there is
     /// none, if too much is in flight or an answer is lost, for up to
     /// [`Timing::append_timeout`](crate::timing::Timing::append_timeout). The records are appended once.

@@ -1,11 +1,11 @@
 //! Calls of the application to other nodes.
 use super::Log;
-use crate::{calls::CallError, id::NodeId, peer::PeerError, world::World};
+use crate::{calls::CallError, id::NodeId, peer::PeerError};
 use bytes::Bytes;
 use corduroy_proto::v1::{peer_request, peer_response};
 use std::time::Duration;
 
-impl<W: World> Log<W> {
+impl Log {
     /// Calls another node and waits for the response, for at most `deadline`.
     ///
     /// # Errors

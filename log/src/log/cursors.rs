@@ -1,6 +1,6 @@
 //! Cursors on any node.
 use super::Log;
-use crate::{error::LogError, id::Offset, world::World};
+use crate::{error::LogError, id::Offset};
 use corduroy_proto::{
     Consistency, Cursor,
     v1::{
@@ -12,7 +12,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 
 type NamedCursors = Vec<(String, Cursor)>;
 
-impl<W: World> Log<W> {
+impl Log {
     /// As [`Partition::commit_cursor_with`](crate::Partition::commit_cursor_with), on any node. It finds the leader as
     /// [`Log::append`] does, and takes effect once although it may be sent several times.
     ///
@@ -49,7 +49,7 @@ impl<W: World> Log<W> {
         offset: Offset,
         fence: u64,
         metadata: &str,
-    ) -> impl Future<Output = Result<Cursor, LogError>> + Send + use<'a, W> {
+    ) -> impl Future<Output = Result<Cursor, LogError>> + Send + use<'a> {
         let commit = Action::Commit(Commit { offset, fence, metadata: metadata.into(), is_owner: false });
         let missing = || LogError::UnknownOutcome("the answer has no cursor".into());
         self.call_cursors(topic, partition, name, commit).map(move |cursors| Ok(cursors?.pop().ok_or_else(missing)?.1))
@@ -64,7 +64,7 @@ impl<W: World> Log<W> {
         topic: &'a str,
         partition: u32,
         name: &str,
-    ) -> impl Future<Output = Result<(), LogError>> + Send + use<'a, W> {
+    ) -> impl Future<Output = Result<(), LogError>> + Send + use<'a> {
         self.call_cursors(topic, partition, name, Action::Delete(true)).map(|cursors| cursors.map(drop))
     }
 

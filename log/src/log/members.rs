@@ -9,7 +9,6 @@ use crate::{
     error::LogError,
     id::{NodeId, PartitionId},
     peer::MemberList as _,
-    world::World,
 };
 use corduroy_proto::{
     Consistency,
@@ -65,7 +64,7 @@ pub struct Removal {
     pub forced: Vec<String>,
 }
 
-impl<W: World> Log<W> {
+impl Log {
     /// All nodes of the cluster that this node knows, by id.
     pub fn members(&self) -> Vec<Member> {
         let controller = self.controller();

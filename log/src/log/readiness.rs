@@ -7,7 +7,7 @@ use crate::{
     partition::{Partition, Role},
     view::ViewStatus,
     wal::DiskSpace,
-    world::World,
+    world,
 };
 use std::{collections::BTreeSet, time::Duration};
 
@@ -25,13 +25,13 @@ pub struct Readiness {
     pub detail: String,
 }
 
-impl<W: World> Log<W> {
+impl Log {
     /// Waits until this node should get traffic, that is, until all of [`Log::readiness`] holds. This may take any
     /// time, for example until another node is started. So use a timeout, and report [`Log::readiness`] when it
     /// expires.
     pub async fn ready(&self) {
         while !self.readiness().iter().all(|check| check.ok) {
-            W::sleep(READINESS_INTERVAL).await;
+            world::sleep(READINESS_INTERVAL).await;
         }
     }
 
@@ -133,12 +133,12 @@ impl<W: World> Log<W> {
     }
 }
 
-fn reaches_majority<W: World>(partition: &Partition<W>, connected: &[NodeId]) -> bool {
+fn reaches_majority(partition: &Partition, connected: &[NodeId]) -> bool {
     partition.voters().has_majority(|voter| connected.contains(&voter))
 }
 
 /// Whether a partition works, as far as `node` knows. `connected`: the nodes that it reaches, itself included.
-fn check_partition<W: World>(partition: &Partition<W>, node: NodeId, connected: &[NodeId]) -> Readiness {
+fn check_partition(partition: &Partition, node: NodeId, connected: &[NodeId]) -> Readiness {
     let (info, voters) = (partition.info(), partition.voters());
     let (ok, detail) = match (info.role, info.leader) {
         (Role::Halted, _) => {

@@ -9,7 +9,7 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     log::Log,
     partition::{PlacedBatch, bounds_request},
-    world::{RealWorld, World},
+    world,
 };
 use corduroy_proto::{
     Backoff, Consistency, Record, Timestamp,
@@ -38,8 +38,8 @@ const OFFSET_TIMEOUT: Duration = Duration::from_millis(500);
 /// It reads from the local replica if there is one, otherwise from another node. If that node dies, stops or lags, it
 /// continues with the next one. Every record comes once and in order, without gaps. At most 4 MiB are sent ahead of the
 /// reader; the rest stays in the log.
-pub struct Subscription<W: World = RealWorld> {
-    log: Log<W>,
+pub struct Subscription {
+    log: Log,
     topic: String,
     partition: u32,
     /// Tells the topic from a later one with the same name.
@@ -67,7 +67,7 @@ enum SourceError {
     Trimmed(Offset),
 }
 
-impl<W: World> fmt::Debug for Subscription<W> {
+impl fmt::Debug for Subscription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Subscription")
             .field("topic", &self.topic)
@@ -77,8 +77,8 @@ impl<W: World> fmt::Debug for Subscription<W> {
     }
 }
 
-impl<W: World> Subscription<W> {
-    pub(crate) fn new(log: Log<W>, topic: String, partition: u32, id: PartitionId, next: Offset) -> Self {
+impl Subscription {
+    pub(crate) fn new(log: Log, topic: String, partition: u32, id: PartitionId, next: Offset) -> Self {
         // Start at different replicas on different nodes, to spread the load.
         let attempt = log.node() as usize;
         Subscription { log, topic, partition, id, next, source: None, attempt, pauses: PAUSES, lag_checks: LAG_CHECKS }
@@ -216,9 +216,9 @@ impl<W: World> Subscription<W> {
             SourceError::Lost(why) => {
                 tracing::debug!(partition = %self.name(), node = from, why, "the source of a subscription is gone, trying the next replica");
                 self.attempt = self.attempt.wrapping_add(1);
-                let pause = W::sleep(self.pauses.next_pause());
+                let pause = world::sleep(self.pauses.next_pause());
                 let reconnection = wait_for_reconnection(&self.log, &self.topic, self.partition);
-                let ended = W::select2(pin!(pause), pin!(reconnection)).await;
+                let ended = world::select2(pin!(pause), pin!(reconnection)).await;
                 if matches!(ended, Select2::Second(())) {
                     self.pauses.reset();
                 }
@@ -247,19 +247,19 @@ impl<W: World> Subscription<W> {
         let (log, topic, partition) = (&self.log, &self.topic, self.partition);
         let other_is_ahead = async {
             for asked in 0.. {
-                W::sleep(lag_checks.pause()).await;
+                world::sleep(lag_checks.pause()).await;
                 lag_checks.next_pause();
                 let replicas = log.find(topic, partition).map(|(_, replicas)| replicas).unwrap_or_default();
                 let others: Vec<NodeId> = replicas.into_iter().filter(|replica| *replica != node).collect();
                 let Some(other) = others.get(asked % others.len().max(1)) else { continue };
                 if log.remote_end(*other, id).await.is_some_and(|end| end > next) {
-                    W::sleep(LAG_GRACE).await;
+                    world::sleep(LAG_GRACE).await;
                     return *other;
                 }
             }
             unreachable!("the range has no end")
         };
-        let heard = W::select2(pin!(feed.next()), pin!(other_is_ahead)).await;
+        let heard = world::select2(pin!(feed.next()), pin!(other_is_ahead)).await;
         match heard {
             Select2::First(Some(FeedMessage::Batches(batches))) => {
                 let batches = accept(batches, next).map_err(SourceError::Lost)?;
@@ -279,12 +279,12 @@ impl<W: World> Subscription<W> {
 }
 
 /// Waits until a node with a replica that is disconnected now has reconnected.
-async fn wait_for_reconnection<W: World>(log: &Log<W>, topic: &str, partition: u32) {
+async fn wait_for_reconnection(log: &Log, topic: &str, partition: u32) {
     let replicas = log.find(topic, partition).map(|(_, replicas)| replicas).unwrap_or_default();
     let is_disconnected = |node: &NodeId| log.peers().link(*node).is_some_and(|link| link.session().is_none());
     let disconnected: Vec<NodeId> = replicas.into_iter().filter(is_disconnected).collect();
     while disconnected.iter().all(is_disconnected) {
-        W::sleep(POLL_INTERVAL).await;
+        world::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -306,7 +306,7 @@ pub(crate) fn accept(batches: Vec<FeedBatch>, next: Offset) -> Result<Vec<Placed
     Ok(accepted)
 }
 
-impl<W: World> Log<W> {
+impl Log {
     /// The applied offset of a replica on another node. `None` if it does not respond in time.
     async fn remote_end(&self, node: NodeId, partition: PartitionId) -> Option<Offset> {
         let request = bounds_request(Consistency::Stale, None);

@@ -5,7 +5,6 @@ use crate::{
     telemetry::{Latency, LeaderChange, Metric, Recorder, Timer, catalog::*},
     view::{RebuildReason, ViewState},
     wal::Space,
-    world::World,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,7 +21,7 @@ pub struct TopicSize {
     pub state_bytes: u64,
 }
 
-impl<W: World> Log<W> {
+impl Log {
     /// The stages of commits and the round trips to peers in the last minute, as far as there were any.
     pub fn latencies(&self) -> Vec<Latency> {
         self.inner.vitals.telemetry.latencies()

@@ -22,21 +22,24 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// Approximate bytes of entries to read at once.
 pub(crate) const READ_BYTES: u64 = 1 << 20;
 
 /// An open data directory, which stays locked.
-pub(crate) struct StoppedNode<D: Disk> {
-    pub disk: D,
+pub(crate) struct StoppedNode {
+    pub disk: Arc<dyn Disk>,
     pub dir: PathBuf,
-    pub wal: OfflineWal<D>,
-    pub checkpoints: OfflineCheckpoints<D>,
+    pub wal: OfflineWal,
+    pub checkpoints: OfflineCheckpoints,
 }
 
-impl<D: Disk> StoppedNode<D> {
-    pub(crate) fn open(disk: &D, dir: &Path) -> Result<Self, OpenError> {
+impl StoppedNode {
+    pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
         let wal = open_offline(disk, dir)?;
         let Identity { cluster, node, incarnation, .. } = *wal.identity();
         let checkpoints = OfflineCheckpoints::new(disk, dir, Owner { cluster, node, incarnation });

@@ -2,13 +2,12 @@
 use super::{Partition, checkpoint::BaseImage};
 use crate::{
     raft,
-    world::{InstantOf, World},
+    world::{self, Instant},
 };
 use corduroy_proto::{
     Consistency,
     v1::{self as pb, read_replica_request, read_replica_response::Part},
 };
-use openraft_rt::{AsyncRuntime, Instant as _};
 use prost::Message as _;
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,20 +19,15 @@ const READ_ENTRIES: u64 = 16 << 10;
 const LEASE: Duration = Duration::from_secs(10);
 
 /// Keeps the entries that backups have not read yet from being purged. Leases expire, because a backup may die.
-pub(super) struct BackupLeases<W: World> {
+#[derive(Default)]
+pub(super) struct BackupLeases {
     /// The next index of each backup, and the time of its last request.
-    positions: BTreeMap<u64, InstantOf<W>>,
+    positions: BTreeMap<u64, Instant>,
     /// The base that is being read. Verifying it for each chunk would take too long.
     base: Option<BaseImage>,
 }
 
-impl<W: World> Default for BackupLeases<W> {
-    fn default() -> Self {
-        BackupLeases { positions: BTreeMap::new(), base: None }
-    }
-}
-
-impl<W: World> Partition<W> {
+impl Partition {
     /// Answers a request of a backup.
     pub(crate) async fn read_replica(&self, part: Option<read_replica_request::Part>) -> pb::ReadReplicaResponse {
         let part = match part {
@@ -58,8 +52,9 @@ impl<W: World> Partition<W> {
     async fn read_base_chunk(&self, offset: u64) -> Result<Part, String> {
         // A task of its own: if a large table takes longer to verify than the caller waits, its next attempt finds it.
         let partition = self.clone();
-        let base = W::spawn(async move { partition.lease_base().await }).await.map_err(|error| error.to_string())??;
-        base.read_chunk::<W>(offset).await.map(Part::Base).map_err(|error| error.to_string())
+        let base =
+            world::spawn(async move { partition.lease_base().await }).await.map_err(|error| error.to_string())??;
+        base.read_chunk(offset).await.map(Part::Base).map_err(|error| error.to_string())
     }
 
     async fn lease_base(&self) -> Result<BaseImage, String> {
@@ -70,21 +65,21 @@ impl<W: World> Partition<W> {
             Some(base) => Ok(base),
             None => self.core.host.checkpoints.checkpoints().read_base(self.id(), last).await,
         };
-        leases.positions.insert(next, W::now());
+        leases.positions.insert(next, Instant::now());
         Ok(leases.base.insert(base.map_err(|error| error.to_string())?).clone())
     }
 
     async fn read_stored_entries(&self, pb::EntryRange { from, to }: pb::EntryRange) -> Result<Part, String> {
         let end = to.min(self.core.applied.next_index()).min(from.saturating_add(READ_ENTRIES));
         let log = self.core.log.wal().clone();
-        let read = <W::Tasks as AsyncRuntime>::spawn_blocking(move || log.entries(from..end, READ_BYTES)).await;
+        let read = world::spawn_blocking(move || log.entries(from..end, READ_BYTES)).await;
         let entries = read.and_then(|read| read).map_err(|error| error.to_string())?;
         if entries.first().is_none_or(|first| first.id.index != from) {
             return Err(format!("entry {from} is purged, or not applied yet"));
         }
         let mut leases = self.core.backup.lock().await;
         leases.positions.remove(&from);
-        leases.positions.insert(from + entries.len() as u64, W::now());
+        leases.positions.insert(from + entries.len() as u64, Instant::now());
         let entries = entries.into_iter().map(raft::wal_entry_to_wire).collect();
         Ok(Part::Entries(pb::EntryList { entries }.encode_to_vec().into()))
     }

@@ -39,7 +39,7 @@ use crate::{
     error::LogError,
     id::{Offset, PartitionId, Term},
     vitals::Permit,
-    world::World,
+    world,
 };
 use bytes::Bytes;
 use corduroy_proto::Timestamp;
@@ -71,7 +71,7 @@ pub enum WriteOutcome {
     Rejected(String),
 }
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// The term in which this replica leads, once all entries of earlier terms are applied here. `None` if it does not lead, or if no
     /// majority has answered it for a long time: what it decides then would not be committed.
     pub fn leader_term(&self) -> Option<Term> {
@@ -91,7 +91,7 @@ impl<W: World> Partition<W> {
                 self.core.applied.wait_for_term(|applied| applied.is_closed() || self.active_term().is_some());
             // openraft may report the leadership only after the first entry of the term was applied. Then no applied entry wakes this
             // task, because the next one would be its own.
-            if W::timeout(LEADERSHIP_CHECK, started).await.is_ok() {
+            if world::timeout(LEADERSHIP_CHECK, started).await.is_ok() {
                 return if self.core.applied.is_closed() { None } else { self.leader_term() };
             }
         }
@@ -145,14 +145,14 @@ impl<W: World> Partition<W> {
     pub(crate) async fn write_unchecked(
         &self,
         batch: &CommandBatch,
-    ) -> Result<impl Future<Output = Result<WriteOutcome, LogError>> + Send + use<W>, LogError> {
+    ) -> Result<impl Future<Output = Result<WriteOutcome, LogError>> + Send + use<>, LogError> {
         let prepared = self.core.prepare(batch, false)?;
         self.core.propose(batch.term, prepared).await
     }
 
     /// Opens a writer of command batches for a term in which this replica leads, and closes all its earlier writers. Read the state and the
     /// source offsets *after* this call: if something is applied between the two, the first batch is rejected.
-    pub async fn command_writer(&self, term: Term) -> CommandWriter<W> {
+    pub async fn command_writer(&self, term: Term) -> CommandWriter {
         let mut newest = self.core.newest_writer.lock().await;
         *newest += 1;
         let core = self.core.clone();
@@ -163,8 +163,8 @@ impl<W: World> Partition<W> {
 }
 
 /// Writes the command batches of one executor in one term. Open it with [`Partition::command_writer`].
-pub struct CommandWriter<W: World> {
-    core: Arc<Core<W>>,
+pub struct CommandWriter {
+    core: Arc<Core>,
     term: Term,
     /// Number among the writers of this replica. Only the newest one may write.
     number: u64,
@@ -176,14 +176,14 @@ pub struct CommandWriter<W: World> {
     uses_headroom: bool,
 }
 
-impl<W: World> fmt::Debug for CommandWriter<W> {
+impl fmt::Debug for CommandWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let CommandWriter { core, term, next, .. } = self;
         write!(f, "CommandWriter({}, term {term}, batch {next})", core.name())
     }
 }
 
-impl<W: World> CommandWriter<W> {
+impl CommandWriter {
     /// The term it writes in.
     pub fn term(&self) -> Term {
         self.term
@@ -227,7 +227,7 @@ impl<W: World> CommandWriter<W> {
     pub async fn write(
         &mut self,
         batch: CommandBatch,
-    ) -> Result<impl Future<Output = Result<WriteOutcome, LogError>> + Send + use<W>, LogError> {
+    ) -> Result<impl Future<Output = Result<WriteOutcome, LogError>> + Send + use<>, LogError> {
         let core = self.core.clone();
         let not_now = |why: &str| Err(LogError::Unavailable(format!("{}: {why}", core.name())));
         if !self.is_ready() {
@@ -260,7 +260,7 @@ struct PreparedBatch {
     admitted: [Permit; 2],
 }
 
-impl<W: World> Core<W> {
+impl Core {
     fn prepare(&self, batch: &CommandBatch, uses_headroom: bool) -> Result<PreparedBatch, LogError> {
         let batch = batch.seal(&self.host.limits)?;
         match self.check_accepts_appends() {
@@ -276,7 +276,7 @@ impl<W: World> Core<W> {
         self: &Arc<Self>,
         term: Term,
         PreparedBatch { batch, admitted }: PreparedBatch,
-    ) -> Result<impl Future<Output = Result<WriteOutcome, LogError>> + Send + use<W>, LogError> {
+    ) -> Result<impl Future<Output = Result<WriteOutcome, LogError>> + Send + use<>, LogError> {
         let core = self.clone();
         core.wake_for_write().await;
         let (responder, outcome) = ProgressResponder::complete_only();
@@ -295,7 +295,7 @@ impl<W: World> Core<W> {
     }
 }
 
-fn rejection_reason<W: World>(core: &Arc<Core<W>>, rejection: Rejection) -> String {
+fn rejection_reason(core: &Arc<Core>, rejection: Rejection) -> String {
     match rejection {
         Rejection::Fence { term, next } => {
             format!("{}: the next command batch of term {term} has number {next}", core.name())

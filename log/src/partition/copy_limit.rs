@@ -1,5 +1,5 @@
 //! Limits how fast a node copies logs to new replicas, so that its appends do not become slow.
-use crate::world::{InstantOf, World};
+use crate::world::Instant;
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
@@ -9,20 +9,20 @@ use std::{
 const BURST: Duration = Duration::from_millis(50);
 
 /// A limit on the bytes per second that are sent to replicas without a vote. All senders share it.
-pub(crate) struct CopyLimit<W: World> {
-    begin: InstantOf<W>,
+pub(crate) struct CopyLimit {
+    begin: Instant,
     bucket: Mutex<TokenBucket>,
 }
 
-impl<W: World> CopyLimit<W> {
+impl CopyLimit {
     pub(crate) fn new(bytes_per_second: u64) -> Arc<Self> {
         let bucket = TokenBucket { bytes_per_second, empty_until: Duration::ZERO };
-        Arc::new(CopyLimit { begin: W::now(), bucket: Mutex::new(bucket) })
+        Arc::new(CopyLimit { begin: Instant::now(), bucket: Mutex::new(bucket) })
     }
 
     /// Takes bytes from the limit. Returns the time to wait before they may be sent.
     pub(crate) fn take(&self, bytes: usize) -> Duration {
-        let now = W::now() - self.begin;
+        let now = Instant::now() - self.begin;
         self.bucket.lock().expect("no panic while it is locked").take(now, bytes as u64)
     }
 }

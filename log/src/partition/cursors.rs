@@ -7,7 +7,7 @@
 //! The *fence* keeps out a consumer that was replaced without knowing it: [`Partition::acquire_cursor`] raises the fence, and commits with
 //! a lower one are refused.
 use super::{Core, Partition, fold::CursorVerdict};
-use crate::{batch::CursorChange, error::LogError, id::Offset, vitals::Permit, world::World};
+use crate::{batch::CursorChange, error::LogError, id::Offset, vitals::Permit};
 use corduroy_proto::{Consistency, Cursor};
 use tokio::sync::oneshot;
 
@@ -43,7 +43,7 @@ impl CursorJob {
     }
 }
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// Records that a consumer has processed everything below `offset`. The offset may be lower than before, to process records again. The
     /// first commit creates the cursor. One that changes nothing leaves [`Cursor::time`] as it is.
     ///
@@ -157,13 +157,13 @@ pub(crate) enum ChangeResult {
     NotApplied { offset: Offset },
 }
 
-impl<W: World> Core<W> {
+impl Core {
     /// Proposes a change without any check, also if the disk is nearly full.
     pub(super) fn propose_change(
         &self,
         change: CursorChange,
         intent: Intent,
-    ) -> Result<impl Future<Output = Result<CursorVerdict, LogError>> + Send + use<W>, LogError> {
+    ) -> Result<impl Future<Output = Result<CursorVerdict, LogError>> + Send + use<>, LogError> {
         let admitted = self.appends.admit(|| self.name(), change.len() + size_of::<CursorJob>())?;
         let (reply, answer) = oneshot::channel();
         if !self.appends.send_cursor(CursorJob { change, intent, reply, _admitted: admitted }) {

@@ -5,9 +5,8 @@ use crate::{
     telemetry::{ElectionReason, LeaderChange},
     vitals::Condition,
     wal::Space,
-    world::{InstantOf, World},
+    world::Instant,
 };
-use openraft_rt::Instant as _;
 use std::sync::{Mutex, MutexGuard};
 
 /// Index of the entry with which the first leader of a new partition begins. Before it is only the membership.
@@ -16,7 +15,7 @@ const FIRST_LEADER_INDEX: u64 = 1;
 const OUTAGE_TIMEOUTS: u32 = 6;
 
 /// The last leader that a replica knows of.
-pub(super) type LastLeader<W> = Mutex<Option<Leader<InstantOf<W>>>>;
+pub(super) type LastLeader = Mutex<Option<Leader<Instant>>>;
 
 #[derive(Clone, Copy)]
 pub(super) struct Leader<T> {
@@ -53,8 +52,8 @@ fn reason(end: LeaderEnd, condition: Condition) -> ElectionReason {
     }
 }
 
-impl<W: World> Partition<W> {
-    fn last_leader(&self) -> MutexGuard<'_, Option<Leader<InstantOf<W>>>> {
+impl Partition {
+    fn last_leader(&self) -> MutexGuard<'_, Option<Leader<Instant>>> {
         self.core.last_leader.lock().expect("bookkeeping does not panic")
     }
 
@@ -65,7 +64,7 @@ impl<W: World> Partition<W> {
         if let Some(last) = self.last_leader().as_mut().filter(|last| last.term == term) {
             last.end = end;
             if end == LeaderEnd::Transferred {
-                last.active_at = W::now();
+                last.active_at = Instant::now();
             }
         }
     }
@@ -93,7 +92,7 @@ impl<W: World> Partition<W> {
     }
 
     /// Records that a leader was working at a time. Returns whether it is the first one that this replica knows of.
-    pub(super) fn note_leader_active(&self, node: NodeId, term: Term, at: InstantOf<W>) -> bool {
+    pub(super) fn note_leader_active(&self, node: NodeId, term: Term, at: Instant) -> bool {
         let timing = &self.core.host.timing;
         let mut known = self.last_leader();
         if let Some(last) = &mut *known
@@ -107,15 +106,14 @@ impl<W: World> Partition<W> {
                 let before = Leader { end: LeaderEnd::Interrupted, ..*last };
                 last.active_at = last.active_at.max(at);
                 let is_alone = || self.voters().sets().iter().all(|set| set.len() == 1);
-                if at.saturating_duration_since(before.active_at) <= OUTAGE_TIMEOUTS * timing.election_max || is_alone()
-                {
+                if at - before.active_at <= OUTAGE_TIMEOUTS * timing.election_max || is_alone() {
                     return false;
                 }
                 Some(before)
             }
             Some(last) if last.term == term => {
-                let was_silent = at.saturating_duration_since(last.active_at) > timing.election_max;
-                if !was_silent || at.saturating_duration_since(*last.resumed_at.get_or_insert(at)) > timing.heartbeat {
+                let was_silent = at - last.active_at > timing.election_max;
+                if !was_silent || at - *last.resumed_at.get_or_insert(at) > timing.heartbeat {
                     (last.active_at, last.resumed_at) = (last.active_at.max(at), None);
                 }
                 return false;
@@ -129,7 +127,7 @@ impl<W: World> Partition<W> {
         previous.is_none()
     }
 
-    fn record_change(&self, leader: NodeId, term: Term, previous: Option<Leader<InstantOf<W>>>, at: InstantOf<W>) {
+    fn record_change(&self, leader: NodeId, term: Term, previous: Option<Leader<Instant>>, at: Instant) {
         let (me, vitals) = (self.core.host.node, &self.core.host.vitals);
         let change = LeaderChange {
             time: vitals.wall(),
@@ -140,7 +138,7 @@ impl<W: World> Partition<W> {
             reason: previous.map_or(ElectionReason::Start, |previous| {
                 reason(previous.end, vitals.condition_of(previous.node).unwrap_or_else(|| vitals.own_condition()))
             }),
-            leaderless: previous.map(|previous| at.saturating_duration_since(previous.active_at)),
+            leaderless: previous.map(|previous| at - previous.active_at),
         };
         vitals.telemetry.record_leader_change(change, leader == me);
     }

@@ -7,11 +7,10 @@ use crate::{
     id::{LogId, NodeId, Term, Vote},
     raft,
     vitals::VoterSets,
-    world::{InstantOf, World},
+    world::Instant,
 };
 use futures::FutureExt as _;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
-use openraft_rt::Instant;
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard},
@@ -32,7 +31,7 @@ const TRYING_LEASES: u32 = 3;
 const MAX_DOUBLINGS: u64 = 6;
 
 /// The followers that lack entries: the last index that each is known to have, and since when that has not changed.
-type Lagging<W> = BTreeMap<NodeId, (Option<u64>, InstantOf<W>)>;
+type Lagging = BTreeMap<NodeId, (Option<u64>, Instant)>;
 
 /// When a replica asks for votes.
 struct Elections {
@@ -40,44 +39,37 @@ struct Elections {
     is_timer_running: bool,
 }
 
-/// What a replica tracks about its leader, in addition to openraft.
-pub(super) struct Leadership<W: World> {
-    elections: Mutex<Elections>,
-    /// When the last message of the leader was accepted.
-    leader_heard_at: Mutex<Option<InstantOf<W>>>,
-    /// The last leader whose lease was revoked, because its process is dead.
-    revoked_lease: Mutex<Option<Vote>>,
-    /// The last leader that has announced a transfer, and when it first did.
-    transfer: Mutex<Option<(Vote, InstantOf<W>)>>,
-    /// The last term in which this replica led without an answer from a majority, and when that was first noticed.
-    unanswered: Mutex<Option<(Term, InstantOf<W>)>>,
-    /// Empty while this replica does not lead.
-    lagging: Mutex<Lagging<W>>,
-    /// At the leader: since when no majority has taken entries, although some wait.
-    stalled: Mutex<Option<InstantOf<W>>>,
-}
-
-impl<W: World> Default for Leadership<W> {
+impl Default for Elections {
     fn default() -> Self {
-        Leadership {
-            elections: Mutex::new(Elections { is_enabled: true, is_timer_running: false }),
-            leader_heard_at: Mutex::default(),
-            revoked_lease: Mutex::default(),
-            transfer: Mutex::default(),
-            unanswered: Mutex::default(),
-            lagging: Mutex::default(),
-            stalled: Mutex::default(),
-        }
+        Elections { is_enabled: true, is_timer_running: false }
     }
 }
 
-impl<W: World> Leadership<W> {
+/// What a replica tracks about its leader, in addition to openraft.
+#[derive(Default)]
+pub(super) struct Leadership {
+    elections: Mutex<Elections>,
+    /// When the last message of the leader was accepted.
+    leader_heard_at: Mutex<Option<Instant>>,
+    /// The last leader whose lease was revoked, because its process is dead.
+    revoked_lease: Mutex<Option<Vote>>,
+    /// The last leader that has announced a transfer, and when it first did.
+    transfer: Mutex<Option<(Vote, Instant)>>,
+    /// The last term in which this replica led without an answer from a majority, and when that was first noticed.
+    unanswered: Mutex<Option<(Term, Instant)>>,
+    /// Empty while this replica does not lead.
+    lagging: Mutex<Lagging>,
+    /// At the leader: since when no majority has taken entries, although some wait.
+    stalled: Mutex<Option<Instant>>,
+}
+
+impl Leadership {
     /// When this replica was first seen to lead in `term` without an answer.
-    fn unanswered_since(&self, term: Term) -> InstantOf<W> {
+    fn unanswered_since(&self, term: Term) -> Instant {
         let mut unanswered = lock(&self.unanswered);
         match *unanswered {
             Some((of, at)) if of == term => at,
-            _ => unanswered.insert((term, W::now())).1,
+            _ => unanswered.insert((term, Instant::now())).1,
         }
     }
 }
@@ -118,15 +110,15 @@ fn is_probe_pause(unanswered: Duration, lease: Duration) -> bool {
         .is_some_and(|time| (time.as_nanos() / (2 * lease).as_nanos()).is_multiple_of(2))
 }
 
-impl<W: World> Partition<W> {
-    fn leadership(&self) -> &Leadership<W> {
+impl Partition {
+    fn leadership(&self) -> &Leadership {
         &self.core.leadership
     }
 
     /// This replica's vote. A committed vote names the current leader, which may be this replica.
     pub(crate) fn vote(&self) -> Vote {
         let metrics = self.core.metrics.borrow_watched();
-        let durable = raft::from_vote::<W>(&metrics.vote);
+        let durable = raft::from_vote(&metrics.vote);
         if metrics.current_term != durable.term {
             // The new vote is still being written.
             return Vote { term: metrics.current_term, node: NO_NODE, committed: false };
@@ -162,7 +154,7 @@ impl<W: World> Partition<W> {
     /// Records that the leader has announced a transfer to another node.
     pub(crate) fn note_transfer(&self, from: Vote) {
         if !self.is_being_transferred() {
-            *lock(&self.leadership().transfer) = Some((from, W::now()));
+            *lock(&self.leadership().transfer) = Some((from, Instant::now()));
         }
         self.wake();
         self.note_leader_end(from.term, LeaderEnd::Transferred);
@@ -256,7 +248,7 @@ impl<W: World> Partition<W> {
 
     /// Records that a message of the leader was accepted just now.
     pub(crate) fn note_leader_heard(&self, leader: Vote) {
-        let now = W::now();
+        let now = Instant::now();
         *lock(&self.leadership().leader_heard_at) = Some(now);
         self.wake();
         self.note_leader_active(leader.node, leader.term, now);
@@ -269,7 +261,7 @@ impl<W: World> Partition<W> {
     }
 
     /// When openraft last accepted a message of the leader.
-    pub(super) fn leader_message_at(&self) -> Option<InstantOf<W>> {
+    pub(super) fn leader_message_at(&self) -> Option<Instant> {
         *lock(&self.leadership().leader_heard_at)
     }
 
@@ -310,7 +302,7 @@ impl<W: World> Partition<W> {
         *lock(&self.leadership().revoked_lease) = Some(dead);
         self.wake();
         self.note_leader_end(dead.term, LeaderEnd::Died);
-        let to_nobody = TransferLeaderRequest::new(raft::to_vote::<W>(dead), NO_NODE, None);
+        let to_nobody = TransferLeaderRequest::new(raft::to_vote(dead), NO_NODE, None);
         if let Err(error) = self.core.raft.handle_transfer_leader(to_nobody).await {
             tracing::debug!(partition = %self.name(), %error, "lease not revoked: the Raft group has stopped");
         }
@@ -333,7 +325,7 @@ impl<W: World> Partition<W> {
     }
 }
 
-impl<W: World> Core<W> {
+impl Core {
     /// The term in which this replica leads, and for how long no majority has answered it. `None` also for the only voter.
     pub(super) fn unanswered_for(&self) -> Option<(Term, Duration)> {
         let leader = self.raft.as_leader().ok().filter(|_| !self.voters.has_only(self.host.node))?;
@@ -353,7 +345,7 @@ impl<W: World> Core<W> {
     }
 
     /// The followers that lack entries. None if this replica does not lead.
-    fn lagging_followers(&self, before: &Lagging<W>) -> Lagging<W> {
+    fn lagging_followers(&self, before: &Lagging) -> Lagging {
         // Followers that do not even answer heartbeats may be down. Once they return, they get time to take entries.
         if self.raft.as_leader().map_or(true, |leader| self.is_cut_off(leader.term())) {
             return BTreeMap::new();
@@ -364,7 +356,7 @@ impl<W: World> Core<W> {
         let behind = matched.filter(|(_, matched)| *matched < metrics.last_log_index);
         let since = |node: NodeId, matched: Option<u64>| match before.get(&node) {
             Some((index, since)) if *index == matched => *since,
-            _ => W::now(),
+            _ => Instant::now(),
         };
         behind.map(|(node, matched)| (node, (matched, since(node, matched)))).collect()
     }

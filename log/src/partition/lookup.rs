@@ -12,7 +12,7 @@ use crate::{
         ViewReader, states,
         topics::{self, EntryPosition},
     },
-    world::{StoreError, World},
+    world::StoreError,
 };
 use corduroy_proto::{Consistency, KeyPage, Record, TimeOffset, Timestamp};
 use futures::{StreamExt as _, future::ready, stream::BoxStream};
@@ -22,7 +22,7 @@ const KEY_BATCHES: usize = 64;
 /// Approximate bytes of batches to read for one page of a key. A key in many large batches therefore gets more, smaller pages.
 const PAGE_READS: u64 = 16 << 20;
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// The offset of the first record that is kept and whose log time is `time` or later.
     ///
     /// # Errors
@@ -180,7 +180,7 @@ impl<W: World> Partition<W> {
     }
 }
 
-impl<W: World> Core<W> {
+impl Core {
     /// The offset of the first record below `end` with this log time or a later one, else `end`. Reads the headers of the batches from
     /// `from` on; all batches before that must be earlier.
     fn first_offset_at(&self, time: Timestamp, from: LogPosition, end: Offset) -> Result<Offset, LogError> {

@@ -5,7 +5,7 @@ use crate::{
     id::{LogId, NodeId},
     raft::{self, TypeConfig},
     vitals::{GroupMembership, VoterSets},
-    world::World,
+    world,
 };
 use corduroy_proto::v1::WithoutNode;
 use openraft::{EntryPayload, Membership, Precondition, async_runtime::watch::WatchReceiver, impls::EmptyNode};
@@ -19,7 +19,7 @@ use std::{
 /// Time for a change of the members to be committed. A leader that was deposed may never learn the outcome.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// The replicas in the order of the plan: the preferred leader first.
     pub(crate) fn order(&self) -> Arc<[NodeId]> {
         self.core.order.lock().expect("no panic while it is locked").clone()
@@ -55,7 +55,7 @@ impl<W: World> Partition<W> {
     pub(crate) async fn initialize(&self, founders: &[NodeId]) {
         const HEAD_START: Duration = Duration::from_secs(1);
         let rank = founders.iter().position(|node| *node == self.core.host.node).unwrap_or(0);
-        W::sleep(HEAD_START * rank as u32).await;
+        world::sleep(HEAD_START * rank as u32).await;
         if !self.may_be_elected(None) || self.core.raft.is_initialized().await.unwrap_or(true) {
             return;
         }
@@ -72,7 +72,7 @@ impl<W: World> Partition<W> {
         GroupMembership {
             voters: last.get_joint_config().clone(),
             nodes: last.nodes().map(|(node, _)| *node).collect(),
-            id: last.log_id().as_ref().map(raft::from_log_id::<W>),
+            id: last.log_id().as_ref().map(raft::from_log_id),
             is_committed: last.log_id() == metrics.committed_membership_config.log_id(),
         }
     }
@@ -138,11 +138,11 @@ impl<W: World> Partition<W> {
         nodes: BTreeSet<NodeId>,
     ) -> Result<(), String> {
         let membership = Membership::new_with_defaults(voters, nodes);
-        let last_membership_log_id = from.id.map(raft::to_log_id::<W>);
-        let unchanged = [Precondition::<TypeConfig<W>>::LastMembershipLogId { last_membership_log_id }];
+        let last_membership_log_id = from.id.map(raft::to_log_id);
+        let unchanged = [Precondition::<TypeConfig>::LastMembershipLogId { last_membership_log_id }];
         self.core.wake_for_write().await;
         let appended = self.core.raft.append_membership(membership, EntryPayload::Blank, unchanged);
-        match W::timeout(APPEND_TIMEOUT, appended).await {
+        match world::timeout(APPEND_TIMEOUT, appended).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("not committed within {APPEND_TIMEOUT:?}")),

@@ -67,7 +67,7 @@ use crate::{
     view::{ViewSet, ViewSource},
     vitals::{Budget, QuietGroups, Vitals, Voters},
     wal::Wal,
-    world::{Env, InstantOf, RealWorld, World},
+    world::{Env, Instant},
 };
 use futures::FutureExt as _;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
@@ -77,73 +77,68 @@ use std::{
 };
 
 /// The parts of a node that all its partitions share.
-pub(crate) struct NodeContext<W: World> {
+pub(crate) struct NodeContext {
     pub node: NodeId,
-    pub env: Env<W>,
-    pub wal: Wal<W>,
-    pub peers: Arc<Peers<W>>,
-    pub checkpoints: Scheduler<W>,
-    pub views: ViewSet<W>,
+    pub env: Env,
+    pub wal: Wal,
+    pub peers: Arc<Peers>,
+    pub checkpoints: Scheduler,
+    pub views: ViewSet,
     pub raft_config: Arc<RaftConfig>,
     pub limits: Limits,
     pub timing: Timing,
     /// Limits the bytes accepted from clients and not yet committed, over all partitions.
     pub in_flight: Arc<Budget>,
     /// Limits the bytes per second sent to new replicas, over all partitions.
-    pub copy_limit: Arc<CopyLimit<W>>,
-    pub vitals: Arc<Vitals<W>>,
-    pub quiet: Arc<QuietGroups<InstantOf<W>>>,
+    pub copy_limit: Arc<CopyLimit>,
+    pub vitals: Arc<Vitals>,
+    pub quiet: Arc<QuietGroups<Instant>>,
 }
 
 /// This node's replica of a partition. Clones share it.
-pub struct Partition<W: World = RealWorld> {
-    core: Arc<Core<W>>,
+#[derive(Clone)]
+pub struct Partition {
+    core: Arc<Core>,
 }
 
-pub(crate) struct Core<W: World> {
+pub(crate) struct Core {
     id: PartitionId,
     topic: String,
     /// Where the replicas should be, the preferred leader first.
     order: Mutex<Arc<[NodeId]>>,
     voters: Arc<Voters>,
-    host: Arc<NodeContext<W>>,
-    raft: Raft<W>,
+    host: Arc<NodeContext>,
+    raft: Raft,
     /// State of the Raft group, as openraft publishes it.
-    metrics: raft::Metrics<W>,
-    log: LogStore<W>,
+    metrics: raft::Metrics,
+    log: LogStore,
     applied: Arc<AppliedState>,
     appends: AppendQueue,
-    leadership: leadership::Leadership<W>,
-    last_leader: leader_changes::LastLeader<W>,
+    leadership: leadership::Leadership,
+    last_leader: leader_changes::LastLeader,
     /// Number of the newest [`CommandWriter`]. Locked while a command batch is sent to Raft, so that no batch of an earlier writer can
     /// follow one of a later writer.
     newest_writer: tokio::sync::Mutex<u64>,
     /// Locked while a chunk of a snapshot is handled, and after the last one until the snapshot is installed.
     receiving: tokio::sync::Mutex<()>,
     /// Keeps the log from being purged while a backup reads it.
-    backup: tokio::sync::Mutex<backup::BackupLeases<W>>,
-    retention: Mutex<retention::RetentionState<W>>,
+    backup: tokio::sync::Mutex<backup::BackupLeases>,
+    retention: Mutex<retention::RetentionState>,
     stream_floor: Arc<StreamFloor>,
-    opened: InstantOf<W>,
+    opened: Instant,
     /// Number of committed entries that were applied on top of the checkpoint when the partition opened.
     replayed: u64,
     /// Last entry in the checkpoint from which the replica was restored, if any.
     restored: Option<LogId>,
 }
 
-impl<W: World> Clone for Partition<W> {
-    fn clone(&self) -> Self {
-        Partition { core: self.core.clone() }
-    }
-}
-
-impl<W: World> fmt::Debug for Partition<W> {
+impl fmt::Debug for Partition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Partition").field("id", &self.core.id).field("topic", &self.core.topic).finish_non_exhaustive()
     }
 }
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// Recovers this node's replica from its checkpoint and the log behind it, and starts its Raft group. The partition
     /// may have been closed on this node before, even by the same process.
     ///
@@ -151,7 +146,7 @@ impl<W: World> Partition<W> {
     /// The reason for which the node must halt, unless the WAL waits for the repair of an entry. Opening the WAL reads little of the log, so
     /// damage in other places is found here.
     pub(crate) async fn open(
-        host: Arc<NodeContext<W>>,
+        host: Arc<NodeContext>,
         id: PartitionId,
         topic: String,
         order: Vec<NodeId>,
@@ -175,14 +170,14 @@ impl<W: World> Partition<W> {
         } else {
             host.checkpoints.watch(applied.clone(), wal.clone());
         }
-        let log = LogStore::<W>::new(wal, CommitClock::new(host.node, host.vitals.telemetry.clone()));
-        let machine = StateMachine::<W>::new(applied.clone(), log.clone(), checkpoints.clone());
+        let log = LogStore::new(wal, CommitClock::new(host.node, host.vitals.telemetry.clone()));
+        let machine = StateMachine::new(applied.clone(), log.clone(), checkpoints.clone());
         let replayed = machine.catch_up().await.map_err(|error| unreadable(&name, &error))?;
         let voters = machine.check_tail().await.map_err(|error| unreadable(&name, &error))?;
         let voters = Arc::new(Voters::new(voters));
         let stream_floor = Arc::<StreamFloor>::default();
-        let network = Network::<W>::new(id, voters.clone(), stream_floor.clone(), &host);
-        let raft = Raft::<W>::new(host.node, host.raft_config.clone(), network, log.clone(), machine).await;
+        let network = Network::new(id, voters.clone(), stream_floor.clone(), &host);
+        let raft = Raft::new(host.node, host.raft_config.clone(), network, log.clone(), machine).await;
         // `check_tail` has just read the same entries without an error, so an error of openraft means that they contradict each other.
         let raft = raft.map_err(|fatal| Halt::Corrupt(format!("{name} cannot start: {fatal}")))?;
         let (appends, queues) = AppendQueue::new(host.limits.in_flight_bytes, host.in_flight.clone());
@@ -207,7 +202,7 @@ impl<W: World> Partition<W> {
             backup: tokio::sync::Mutex::default(),
             retention: Mutex::default(),
             stream_floor,
-            opened: W::now(),
+            opened: Instant::now(),
             replayed,
             restored,
         });
@@ -221,13 +216,13 @@ impl<W: World> Partition<W> {
         Arc::ptr_eq(&self.core, &other.core)
     }
 
-    pub(crate) fn raft(&self) -> &Raft<W> {
+    pub(crate) fn raft(&self) -> &Raft {
         &self.core.raft
     }
 
     /// The partition's log in the WAL, for checks.
     #[cfg(feature = "testing")]
-    pub(crate) fn wal(&self) -> &crate::wal::PartitionLog<W> {
+    pub(crate) fn wal(&self) -> &crate::wal::PartitionLog {
         self.core.log.wal()
     }
 
@@ -313,7 +308,7 @@ fn unreadable(partition: &str, error: &io::Error) -> Halt {
     }
 }
 
-impl<W: World> Core<W> {
+impl Core {
     fn name(&self) -> String {
         format!("{}/{}", self.topic, self.id.partition())
     }
@@ -338,7 +333,7 @@ impl<W: World> Core<W> {
     }
 
     /// The partition as input for views.
-    fn source(&self) -> ViewSource<W> {
+    fn source(&self) -> ViewSource {
         ViewSource {
             id: self.id,
             name: self.name(),

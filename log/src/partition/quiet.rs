@@ -21,9 +21,9 @@ use crate::{
     id::{LogId, NodeId, PartitionId, Term, Vote},
     timing::Timing,
     vitals::{Contact, PeerTimes},
-    world::{InstantOf, World},
+    world::{self, Instant},
 };
-use openraft_rt::{Instant as _, WatchReceiver as _};
+use openraft_rt::WatchReceiver as _;
 use smallvec::smallvec;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ fn follower_timeout(timing: &Timing, rank: u32) -> Duration {
     timing.election_max + timing.election_min + rank * timing.heartbeat * 3 / 2
 }
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// Whether openraft rests at this replica.
     pub(crate) fn is_quiet(&self) -> bool {
         self.core.host.quiet.quiet_at(self.id()).is_some()
@@ -67,11 +67,14 @@ impl<W: World> Partition<W> {
             return false;
         }
         let timeout = follower_timeout(&host.timing, self.rank(Some(leader)));
-        self.quiesce(Contact { last, is_leader: false, peers: smallvec![(leader, W::now())], timeout }, Duration::ZERO)
+        self.quiesce(
+            Contact { last, is_leader: false, peers: smallvec![(leader, Instant::now())], timeout },
+            Duration::ZERO,
+        )
     }
 
-    fn quiesce(&self, contact: Contact<InstantOf<W>>, idle: Duration) -> bool {
-        let is_quiet = self.core.host.quiet.quiesce(self.id(), contact, idle, W::now());
+    fn quiesce(&self, contact: Contact<Instant>, idle: Duration) -> bool {
+        let is_quiet = self.core.host.quiet.quiesce(self.id(), contact, idle, Instant::now());
         if is_quiet {
             // The tasks that do this skip it from now on.
             self.observe_replication();
@@ -98,7 +101,7 @@ impl<W: World> Partition<W> {
     }
 
     /// The followers, and when each last answered. `None` unless all of them vote, have this entry, and have answered the last heartbeat.
-    fn complete_followers(&self, last: LogId) -> Option<PeerTimes<InstantOf<W>>> {
+    fn complete_followers(&self, last: LogId) -> Option<PeerTimes<Instant>> {
         let host = &self.core.host;
         let metrics = self.core.metrics.borrow_watched();
         let [voters] = &metrics.membership_config.get_joint_config()[..] else { return None };
@@ -125,13 +128,13 @@ impl<W: World> Partition<W> {
     }
 }
 
-impl<W: World> Core<W> {
+impl Core {
     pub(super) fn wake(&self) {
-        self.host.quiet.wake(self.id, W::now());
+        self.host.quiet.wake(self.id, Instant::now());
     }
 
     /// When quiet heartbeats last showed that the leader of a term works.
-    pub(super) fn quiet_heard_at(&self, term: Term) -> Option<InstantOf<W>> {
+    pub(super) fn quiet_heard_at(&self, term: Term) -> Option<Instant> {
         self.host.quiet.contact(self.id, |contact| contact.heard_at().filter(|_| contact.last.term == term))
     }
 
@@ -161,7 +164,7 @@ impl<W: World> Core<W> {
         while leads() && !self.has_lease() {
             // Quiet heartbeats would never renew the lease.
             self.wake();
-            if let Ok(Err(_)) = W::timeout(self.host.timing.heartbeat, changes.changed()).await {
+            if let Ok(Err(_)) = world::timeout(self.host.timing.heartbeat, changes.changed()).await {
                 return;
             }
         }

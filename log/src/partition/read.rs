@@ -9,7 +9,7 @@ use crate::{
     error::LogError,
     id::{LogId, NodeId, Offset, Term},
     raft,
-    world::World,
+    world::{self, Instant},
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -20,7 +20,7 @@ use openraft::{
     EntryPayload, LinearizerOption,
     error::{LinearizableReadError, RaftError},
 };
-use openraft_rt::{AsyncRuntime, Instant};
+use openraft_rt::AsyncRuntime;
 use std::{ops::Range, sync::Arc, time::Duration};
 
 /// Approximate bytes of entries to read at once.
@@ -31,7 +31,7 @@ pub(super) const RECORD_OVERHEAD: u64 = 32;
 /// Pause between attempts to find a leader.
 const LEADER_POLL: Duration = Duration::from_millis(10);
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// Reads records from `offset` on: at least one if there is one, about `max_bytes` of keys, values and headers, and `max_records` at
     /// most. The result is empty if there is no record at `offset` yet.
     ///
@@ -153,7 +153,7 @@ pub(super) enum ReadIndexError {
     Failed(String),
 }
 
-impl<W: World> Core<W> {
+impl Core {
     /// Waits until this replica may serve a read with this consistency.
     pub(super) async fn await_consistency(&self, consistency: Consistency) -> Result<(), LogError> {
         let timeout = self.host.timing.read_timeout;
@@ -170,7 +170,7 @@ impl<W: World> Core<W> {
             let target = self.read_index_in_time().await?;
             self.await_applied(|applied| applied.next_index() > target.index).await
         };
-        let settled = W::timeout(timeout, settled).await;
+        let settled = world::timeout(timeout, settled).await;
         settled.unwrap_or_else(|_| Err(LogError::Unavailable(format!("{}: {why} within {timeout:?}", self.name()))))
     }
 
@@ -190,10 +190,10 @@ impl<W: World> Core<W> {
         loop {
             match self.read_index().await {
                 Err(LogError::NotLeader { .. } | LogError::Unavailable(_))
-                    if failed_at.get_or_insert_with(W::now).elapsed() < self.answer_limit()
+                    if failed_at.get_or_insert_with(Instant::now).elapsed() < self.answer_limit()
                         && !self.raft.as_leader().is_ok_and(|leader| self.is_cut_off(leader.term())) =>
                 {
-                    W::sleep(LEADER_POLL).await;
+                    world::sleep(LEADER_POLL).await;
                 }
                 settled => return settled,
             }
@@ -239,7 +239,7 @@ impl<W: World> Core<W> {
         // No earlier answer of the followers counts.
         let read_index = LinearizerOption::new(Some(Duration::ZERO), !self.withholds_heartbeats());
         match self.raft.get_read_linearizer(read_index.with_wait_timeout(self.answer_limit())).await {
-            Ok(linearizer) => Ok(raft::from_log_id::<W>(linearizer.read_log_id().log_id())),
+            Ok(linearizer) => Ok(raft::from_log_id(linearizer.read_log_id().log_id())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(elsewhere))) => {
                 Err(ReadIndexError::NotLeader(elsewhere.leader_id))
             }
@@ -433,7 +433,7 @@ impl<W: World> Core<W> {
             return self.read_entries(at, bytes);
         }
         let core = self.clone();
-        let read = <W::Tasks as AsyncRuntime>::spawn_blocking(move || core.read_entries(at, bytes)).await;
+        let read = world::spawn_blocking(move || core.read_entries(at, bytes)).await;
         match read.unwrap_or_else(|error| Err(LogError::Stopped(format!("{}: {error}", self.name())))) {
             Err(LogError::Unavailable(_)) if self.host.wal.damage().was_found() => {
                 Box::pin(self.read_after_repair(at, bytes)).await
@@ -476,7 +476,7 @@ impl<W: World> Core<W> {
         let mut base = offset;
         let mut placed = Vec::with_capacity(entries.len());
         for (index, entry) in (index..).zip(entries) {
-            let id = raft::from_log_id::<W>(&entry.log_id);
+            let id = raft::from_log_id(&entry.log_id);
             if id.index != index {
                 return Err(self.damaged(format!("entry {index}, offset {base}, is not kept here; found {id}")));
             }

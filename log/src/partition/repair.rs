@@ -6,7 +6,7 @@ use super::{
     checkpoint::{DamagedBlock, LogStart},
     read::READ_CHUNK,
 };
-use crate::{error::LogError, id::NodeId, world::World};
+use crate::{error::LogError, id::NodeId, world};
 use bytes::Bytes;
 use corduroy_proto::v1::{self as pb, peer_request, peer_response};
 use openraft_rt::AsyncRuntime;
@@ -28,7 +28,7 @@ pub(crate) enum BlockRepair {
     Waiting,
 }
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// Asks the other nodes for a damaged block, and writes it.
     pub(crate) async fn repair_archive(&self, block: DamagedBlock) -> io::Result<BlockRepair> {
         let host = &self.core.host;
@@ -74,7 +74,7 @@ impl<W: World> Partition<W> {
             }
             Ok::<_, LogError>(block)
         };
-        let block = <W::Tasks as AsyncRuntime>::spawn_blocking(read).await.map_err(|error| error.to_string())?;
+        let block = world::spawn_blocking(read).await.map_err(|error| error.to_string())?;
         let block = block.map_err(|error| error.to_string())?;
         if block.len() > MAX_BLOCK { Err("these entries are more than a block".into()) } else { Ok(block.into()) }
     }

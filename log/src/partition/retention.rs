@@ -27,10 +27,9 @@ use crate::{
     id::{Offset, PartitionId},
     topic::may_delete,
     wal::is_out_of_space,
-    world::{InstantOf, World},
+    world::Instant,
 };
 use corduroy_proto::{Consistency, Retention, Timestamp, v1 as pb};
-use openraft_rt::Instant as _;
 use std::{
     io,
     ops::{Range, RangeInclusive},
@@ -122,22 +121,17 @@ pub(crate) struct PurgeRules {
 }
 
 /// What the last rounds have left behind.
-pub(super) struct RetentionState<W: World> {
+#[derive(Default)]
+pub(super) struct RetentionState {
     trim_delay: Option<RetentionDelay>,
     purge_delay: Option<RetentionDelay>,
     /// When a purge last left no record that could go.
-    caught_up: Option<InstantOf<W>>,
+    caught_up: Option<Instant>,
     /// The checkpoint up to which the log will be compacted, and when it was chosen.
-    compaction: Option<(CheckpointSummary, InstantOf<W>)>,
+    compaction: Option<(CheckpointSummary, Instant)>,
 }
 
-impl<W: World> Default for RetentionState<W> {
-    fn default() -> Self {
-        RetentionState { trim_delay: None, purge_delay: None, caught_up: None, compaction: None }
-    }
-}
-
-impl<W: World> Partition<W> {
+impl Partition {
     /// Size of this replica's applied log in bytes, with the headers of its entries. It includes trimmed records that are not purged yet,
     /// and the records that a compaction has moved out of the log.
     pub fn log_bytes(&self) -> u64 {
@@ -188,7 +182,7 @@ impl<W: World> Partition<W> {
         state.trim_delay.clone().or(state.purge_delay.clone()).or(overdue)
     }
 
-    fn retention_state(&self) -> MutexGuard<'_, RetentionState<W>> {
+    fn retention_state(&self) -> MutexGuard<'_, RetentionState> {
         self.core.retention.lock().expect("no panic while it is locked")
     }
 
@@ -358,7 +352,7 @@ impl<W: World> Partition<W> {
         let [trimmed_end, unneeded_end, goal_end] = [trimmed, unneeded, goal].map(|at| at.map_or(0, |at| at.end));
         if let Some(base) = self.next_base(rules, first..limit, goal).await? {
             if base.summary.start.position.offset >= goal_end {
-                self.retention_state().caught_up = Some(W::now());
+                self.retention_state().caught_up = Some(Instant::now());
             }
             if !may_wait {
                 core.stream_floor.raise(base.summary.position().index);
@@ -504,7 +498,7 @@ impl<W: World> Partition<W> {
         let chosen = &mut self.retention_state().compaction;
         chosen.take_if(|(checkpoint, _)| !candidates.contains(checkpoint));
         let newest = *candidates.last()?;
-        chosen.get_or_insert_with(|| (newest, W::now()));
+        chosen.get_or_insert_with(|| (newest, Instant::now()));
         chosen.take_if(|(_, since)| since.elapsed() >= COMPACTION_DELAY).map(|(checkpoint, _)| checkpoint)
     }
 

@@ -1,9 +1,9 @@
 //! Receives the base of the leader, which sends it if this replica lacks entries that are purged there.
 use super::{Partition, checkpoint::snapshot_bytes};
-use crate::{raft, wal::Space, world::World};
+use crate::{raft, wal::Space};
 use corduroy_proto::v1 as pb;
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// Handles a chunk of a snapshot. After the last one, the snapshot is verified, written to disk and installed.
     ///
     /// # Errors
@@ -36,10 +36,10 @@ impl<W: World> Partition<W> {
         let received = checkpoints.receive(core.id, &core.applied, chunk).await.map_err(|error| error.to_string())?;
         let Some(received) = received else { return Ok(pb::SnapshotAck { vote: None }) };
         tracing::info!(partition = %self.name(), %last, "installing a snapshot: the leader has purged entries that are missing here");
-        let snapshot = raft::to_snapshot::<W>(received).map_err(|error| error.to_string())?;
-        let answer = core.raft.install_full_snapshot(raft::to_vote::<W>(leader), snapshot).await;
+        let snapshot = raft::to_snapshot(received).map_err(|error| error.to_string())?;
+        let answer = core.raft.install_full_snapshot(raft::to_vote(leader), snapshot).await;
         // After an error the group stops, but its state machine may still install the snapshot. So the files must stay.
-        let vote = raft::from_vote::<W>(&answer.map_err(|fatal| fatal.to_string())?.vote);
+        let vote = raft::from_vote(&answer.map_err(|fatal| fatal.to_string())?.vote);
         checkpoints.end_transfer(core.id);
         if vote == leader {
             self.note_leader_heard(leader);

@@ -3,19 +3,19 @@
 //! Subscriptions are pull-based: nothing is read until the subscriber asks for it, so a slow subscriber holds no memory (R67). Records that
 //! are no longer in memory are read from the segments, page by page.
 use super::{Partition, PlacedBatch, fold::LogPosition, read::Page};
-use crate::{error::LogError, id::Offset, world::World};
+use crate::{error::LogError, id::Offset};
 use corduroy_proto::Record;
 use futures::stream::{self, BoxStream, StreamExt};
 
 /// The position of a subscriber.
-struct Subscriber<W: World> {
-    partition: Partition<W>,
+struct Subscriber {
+    partition: Partition,
     next: Offset,
     /// The position of `next` in the Raft log, if known.
     at: Option<LogPosition>,
 }
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// Streams the records from `offset` on, in order and without gaps or duplicates. Each item has at least one record and about
     /// `max_bytes`. Nothing is read until the stream is polled. It ends after its first error.
     ///

@@ -1,6 +1,5 @@
 //! How full the tables of a partition are that have a limit. `docs/operate/limits.md` lists them.
 use super::{Partition, checkpoint::MAX_CHECKPOINT_BYTES};
-use crate::world::World;
 
 /// How much of a limit is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +18,7 @@ impl LimitUsage {
     }
 }
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// The tables of this replica that have a limit: producers, cursors, the key index, and its newest checkpoint.
     pub fn limit_usage(&self) -> Vec<LimitUsage> {
         let host = &self.core.host;

@@ -34,7 +34,6 @@ use crate::{
     halt::Halt,
     id::{ClusterId, NodeId},
     wal::{Identity, PeerIdentity, Wal},
-    world::World,
 };
 use corduroy_proto::v1::{Handshake, Hello, Refusal, Refused};
 use std::{
@@ -74,13 +73,13 @@ struct PeerRecord {
 }
 
 /// The identities of all nodes. Those of the peers are stored in the WAL.
-pub(crate) struct PeerDirectory<W: World> {
+pub(crate) struct PeerDirectory {
     me: LocalIdentity,
     members: Arc<dyn MemberList>,
     known: Mutex<BTreeMap<NodeId, PeerRecord>>,
     /// Held from a check until its result is on disk, so that no other handshake relies on that result too early.
     save_lock: tokio::sync::Mutex<()>,
-    wal: Wal<W>,
+    wal: Wal,
 }
 
 /// Whether a node is part of the cluster, as far as this one knows.
@@ -103,8 +102,8 @@ pub(crate) enum HandshakeError {
     Disk(io::Error),
 }
 
-impl<W: World> PeerDirectory<W> {
-    pub(crate) fn new(identity: &Identity, run: u64, members: Arc<dyn MemberList>, wal: Wal<W>) -> Arc<Self> {
+impl PeerDirectory {
+    pub(crate) fn new(identity: &Identity, run: u64, members: Arc<dyn MemberList>, wal: Wal) -> Arc<Self> {
         let known = wal.peers().into_iter().map(|peer| (peer.node, PeerRecord { identity: peer, run: None })).collect();
         let Identity { cluster, node, incarnation, boot_epoch, joined, .. } = *identity;
         let identity = PeerIdentity { node, incarnation, boot_epoch, confirmed: 0 };

@@ -17,11 +17,11 @@ use crate::{
     id::{NodeId, PartitionId},
     refusals::RefusalCounter,
     vitals::{Processes, QuietGroup, Vitals},
-    world::{Connection, InstantOf, NetError, Purpose, Tasks, World},
+    world::{self, Connection, Instant, NetError, Purpose},
 };
 use corduroy_proto::v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body, peer_request, peer_response};
 use futures::StreamExt;
-use openraft_rt::{Instant, Select2};
+use openraft_rt::Select2;
 use std::{
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
@@ -59,19 +59,19 @@ pub(crate) enum PeerError {
 
 /// What all links need.
 #[derive(Clone)]
-pub(super) struct LinkContext<W: World> {
-    pub(super) router: Arc<Router<W>>,
-    pub(super) directory: Arc<PeerDirectory<W>>,
-    pub(super) vitals: Arc<Vitals<W>>,
-    pub(super) processes: Arc<Processes<W>>,
+pub(super) struct LinkContext {
+    pub(super) router: Arc<Router>,
+    pub(super) directory: Arc<PeerDirectory>,
+    pub(super) vitals: Arc<Vitals>,
+    pub(super) processes: Arc<Processes>,
     pub(super) on_connect: OnConnect,
 }
 
 /// A link to one peer, for one purpose.
-pub(crate) struct Link<W: World> {
+pub(crate) struct Link {
     to: NodeAddress,
     purpose: Purpose,
-    shared: LinkContext<W>,
+    shared: LinkContext,
     state: Mutex<State>,
     changed: Notify,
     /// Ends the pause before the next attempt.
@@ -111,13 +111,13 @@ impl From<NetError> for ConnectError {
     }
 }
 
-impl<W: World> Link<W> {
-    pub(super) fn start(to: NodeAddress, purpose: Purpose, shared: LinkContext<W>) -> Arc<Self> {
+impl Link {
+    pub(super) fn start(to: NodeAddress, purpose: Purpose, shared: LinkContext) -> Arc<Self> {
         let state = Mutex::default();
         let changed = Notify::new();
         let retry_now = Notify::new();
         let link = Arc::new(Link { to, purpose, shared, state, changed, retry_now });
-        drop(W::spawn(link.clone().run()));
+        drop(world::spawn(link.clone().run()));
         link
     }
 
@@ -211,7 +211,7 @@ impl<W: World> Link<W> {
     ) -> Result<peer_response::Body, PeerError> {
         let session = self.session().ok_or(PeerError::NotConnected(self.peer()))?;
         let pending = session.request(partition, body).ok_or(PeerError::NotConnected(self.peer()))?;
-        let answer = W::timeout(deadline, pending.answer()).await;
+        let answer = world::timeout(deadline, pending.answer()).await;
         match answer.map_err(|_| PeerError::Timeout(self.peer(), deadline))? {
             None => Err(PeerError::Lost(self.peer())),
             Some(peer_response::Body::Unavailable(why)) => Err(PeerError::Unavailable(self.peer(), why)),
@@ -222,13 +222,13 @@ impl<W: World> Link<W> {
     async fn run(self: Arc<Self>) {
         let mut pause = Duration::ZERO;
         let mut last_early_retry = None;
-        let mut failures = RefusalCounter::<InstantOf<W>>::default();
+        let mut failures = RefusalCounter::<Instant>::default();
         while !self.state().stopped {
             let LinkContext { router, directory, .. } = &self.shared;
             let route_change = router.next_change(self.peer());
             let trouble = match connect(router, directory, &self.to, self.purpose).await {
                 Ok((connection, run)) => {
-                    let began = W::now();
+                    let began = Instant::now();
                     let trouble = self.run_session(connection, run).await;
                     if began.elapsed() > STABLE_AFTER {
                         pause = Duration::ZERO;
@@ -249,18 +249,18 @@ impl<W: World> Link<W> {
             };
             tracing::debug!(peer = self.peer(), purpose = ?self.purpose, %trouble, "cannot connect to peer");
             self.state().trouble = Some(trouble);
-            W::select2(route_change, self.wait_before_retry(pause, &mut last_early_retry)).await;
+            world::select2(route_change, self.wait_before_retry(pause, &mut last_early_retry)).await;
             pause = (pause * 2).clamp(RETRY_MIN, RETRY_MAX);
         }
     }
 
     /// Pauses before the next attempt. A call from the peer ends the pause early, but only once per `RETRY_MAX`, so
     /// that two nodes with flapping connections do not keep waking each other.
-    async fn wait_before_retry(&self, pause: Duration, last_early_retry: &mut Option<InstantOf<W>>) {
+    async fn wait_before_retry(&self, pause: Duration, last_early_retry: &mut Option<Instant>) {
         if last_early_retry.is_some_and(|last| last.elapsed() < RETRY_MAX) {
-            W::sleep(pause).await;
-        } else if W::timeout(pause, self.retry_now.notified()).await.is_ok() {
-            *last_early_retry = Some(W::now());
+            world::sleep(pause).await;
+        } else if world::timeout(pause, self.retry_now.notified()).await.is_ok() {
+            *last_early_retry = Some(Instant::now());
         }
     }
 
@@ -278,7 +278,7 @@ impl<W: World> Link<W> {
         const STOPPED: &str = "this link has ended";
         let Connection { outgoing, mut incoming, .. } = connection;
         let LinkContext { directory, vitals, processes, on_connect, .. } = &self.shared;
-        let session = Session::new(Outbox::start::<W>(outgoing, directory.clone()));
+        let session = Session::new(Outbox::start(outgoing, directory.clone()));
         {
             let mut state = self.state();
             if state.stopped {
@@ -305,7 +305,7 @@ impl<W: World> Link<W> {
         let stopped = self.wait(|state| state.stopped);
         let mut stopped = std::pin::pin!(stopped);
         let trouble = loop {
-            let packet = match W::select2(&mut stopped, incoming.next()).await {
+            let packet = match world::select2(&mut stopped, incoming.next()).await {
                 Select2::First(()) => break STOPPED.into(),
                 Select2::Second(None) => break "closed by the peer".into(),
                 Select2::Second(Some(Err(error))) => break error.to_string(),
@@ -338,21 +338,21 @@ impl<W: World> Link<W> {
 }
 
 /// Connects to a peer and does the handshake. Returns the connection and the run id of the peer's process.
-pub(crate) async fn connect<W: World>(
-    router: &Router<W>,
-    directory: &PeerDirectory<W>,
+pub(crate) async fn connect(
+    router: &Router,
+    directory: &PeerDirectory,
     to: &NodeAddress,
     purpose: Purpose,
 ) -> Result<(Connection, u64), ConnectError> {
     let peer = to.id;
-    let timeout = W::timeout(HANDSHAKE_TIMEOUT, router.connect(to, purpose));
+    let timeout = world::timeout(HANDSHAKE_TIMEOUT, router.connect(to, purpose));
     let mut connection = timeout.await.map_err(|_| String::from("connecting timed out"))??;
     if let Some(other) = connection.peer.filter(|proven| *proven != peer) {
         return Err(format!("node {other} is at the address of node {peer}: check the configured addresses").into());
     }
     let hello = handshake_packet(Body::Hello(directory.hello(peer)));
     connection.outgoing.send(hello).await.map_err(|_| String::from("closed during the handshake"))?;
-    let answer = W::timeout(HANDSHAKE_TIMEOUT, connection.incoming.next()).await;
+    let answer = world::timeout(HANDSHAKE_TIMEOUT, connection.incoming.next()).await;
     let answer = answer.map_err(|_| String::from("no response to the handshake"))?;
     match first_message(answer) {
         Ok(Body::Welcome(welcome)) => match directory.check_welcome(peer, &welcome).await {
@@ -370,11 +370,11 @@ pub(crate) async fn connect<W: World>(
 }
 
 /// Handles a refusal by a peer. If this node's data is lost or outdated, or the node has left the cluster, it halts.
-fn handle_refusal<W: World>(directory: &PeerDirectory<W>, peer: NodeId, refused: &Refused) -> String {
+fn handle_refusal(directory: &PeerDirectory, peer: NodeId, refused: &Refused) -> String {
     let mut detail = format!("node {peer} refuses this node: {}", refused.detail);
     if ends_node(refused.refusal()) {
         if directory.is_proven(peer, refused) {
-            <W::Tasks as Tasks>::halt(match refused.refusal() {
+            world::halt(match refused.refusal() {
                 Refusal::Removed => Halt::Removed(refused.detail.clone()),
                 _ => {
                     directory.mark_lost(&detail);

@@ -9,7 +9,7 @@
 //! connection delays them instead of filling memory. All other messages are few: an ack per append, and a request per
 //! vote, heartbeat, read or call, whose callers limit how many are in progress.
 use super::handshake::PeerDirectory;
-use crate::{limits::APPEND_ENTRIES, world::World};
+use crate::{limits::APPEND_ENTRIES, world};
 use corduroy_proto::{
     packet,
     v1::{AppendBatch, Packet, PeerMessage, peer_message::Body},
@@ -87,11 +87,11 @@ impl Load {
 
 impl Outbox {
     /// Starts the writer task of a connection.
-    pub(crate) fn start<W: World>(connection: mpsc::Sender<Packet>, directory: Arc<PeerDirectory<W>>) -> Self {
+    pub(crate) fn start(connection: mpsc::Sender<Packet>, directory: Arc<PeerDirectory>) -> Self {
         let (queue, waiting) = mpsc::unbounded_channel();
         let load = Arc::new(Load::default());
         let confirmed: Confirmed = Arc::new(move || directory.confirmed());
-        drop(W::spawn(write(waiting, load.clone(), connection.clone(), confirmed.clone())));
+        drop(world::spawn(write(waiting, load.clone(), connection.clone(), confirmed.clone())));
         Outbox { queue, load, connection, confirmed }
     }
 

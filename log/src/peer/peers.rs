@@ -10,7 +10,7 @@ use crate::{
     address::NodeAddress,
     id::NodeId,
     vitals::{Condition, Leaderships, Processes, Vitals},
-    world::{Purpose, World},
+    world::{Net, Purpose},
 };
 use corduroy_proto::{Timestamp, v1::ProcessesGone};
 use std::{
@@ -19,45 +19,45 @@ use std::{
 };
 
 /// The links to all other members.
-pub(crate) struct Peers<W: World> {
-    shared: LinkContext<W>,
+pub(crate) struct Peers {
+    shared: LinkContext,
     members: Arc<dyn MemberList>,
     /// Whether the application makes calls.
     has_calls: bool,
-    current: Mutex<CurrentLinks<W>>,
+    current: Mutex<CurrentLinks>,
 }
 
-struct CurrentLinks<W: World> {
-    links: Links<W>,
+struct CurrentLinks {
+    links: Links,
     /// This node is stopping, so no further link may start.
     stopped: bool,
 }
 
-type Links<W> = Arc<BTreeMap<NodeId, PeerLinks<W>>>;
+type Links = Arc<BTreeMap<NodeId, PeerLinks>>;
 
 /// The links to one member.
 #[derive(Clone)]
-struct PeerLinks<W: World> {
-    consensus: Arc<Link<W>>,
+struct PeerLinks {
+    consensus: Arc<Link>,
     /// For entries.
-    bulk: Arc<Link<W>>,
+    bulk: Arc<Link>,
     /// For calls. `None`: the application makes none.
-    calls: Option<Arc<Link<W>>>,
+    calls: Option<Arc<Link>>,
 }
 
-impl<W: World> PeerLinks<W> {
-    fn all(&self) -> impl Iterator<Item = &Arc<Link<W>>> {
+impl PeerLinks {
+    fn all(&self) -> impl Iterator<Item = &Arc<Link>> {
         [&self.consensus, &self.bulk].into_iter().chain(&self.calls)
     }
 }
 
-impl<W: World> Peers<W> {
+impl Peers {
     /// Starts the links to every other member.
     pub(crate) fn start(
-        net: &W::Net,
-        directory: &Arc<PeerDirectory<W>>,
-        vitals: &Arc<Vitals<W>>,
-        processes: &Arc<Processes<W>>,
+        net: &Arc<dyn Net>,
+        directory: &Arc<PeerDirectory>,
+        vitals: &Arc<Vitals>,
+        processes: &Arc<Processes>,
         on_connect: OnConnect,
         members: Arc<dyn MemberList>,
         has_calls: bool,
@@ -95,36 +95,36 @@ impl<W: World> Peers<W> {
         current.links = Arc::new(links);
     }
 
-    fn start_links(&self, to: &NodeAddress) -> PeerLinks<W> {
+    fn start_links(&self, to: &NodeAddress) -> PeerLinks {
         let start = |purpose| Link::start(to.clone(), purpose, self.shared.clone());
         let calls = self.has_calls.then(|| start(Purpose::Calls));
         PeerLinks { consensus: start(Purpose::Consensus), bulk: start(Purpose::Bulk), calls }
     }
 
-    fn current(&self) -> MutexGuard<'_, CurrentLinks<W>> {
+    fn current(&self) -> MutexGuard<'_, CurrentLinks> {
         self.current.lock().expect("bookkeeping does not panic")
     }
 
-    fn links(&self) -> Links<W> {
+    fn links(&self) -> Links {
         self.current().links.clone()
     }
 
-    pub(crate) fn router(&self) -> &Arc<Router<W>> {
+    pub(crate) fn router(&self) -> &Arc<Router> {
         &self.shared.router
     }
 
     /// The link for everything except entries and calls.
-    pub(crate) fn link(&self, node: NodeId) -> Option<Arc<Link<W>>> {
+    pub(crate) fn link(&self, node: NodeId) -> Option<Arc<Link>> {
         self.current().links.get(&node).map(|links| links.consensus.clone())
     }
 
     /// The link for entries, and for appends at their leader.
-    pub(crate) fn bulk(&self, node: NodeId) -> Option<Arc<Link<W>>> {
+    pub(crate) fn bulk(&self, node: NodeId) -> Option<Arc<Link>> {
         self.current().links.get(&node).map(|links| links.bulk.clone())
     }
 
     /// The link for calls.
-    pub(crate) fn calls(&self, node: NodeId) -> Option<Arc<Link<W>>> {
+    pub(crate) fn calls(&self, node: NodeId) -> Option<Arc<Link>> {
         self.current().links.get(&node)?.calls.clone()
     }
 
@@ -153,7 +153,7 @@ impl<W: World> Peers<W> {
 
     /// The peers, each with the reason why it is not connected; `None`: it is connected, or about to be on a new route.
     pub(crate) fn health(&self) -> Vec<(NodeId, Option<String>)> {
-        let trouble = |node, link: &Link<W>| link.trouble().filter(|_| !self.shared.router.is_reconnecting(node));
+        let trouble = |node, link: &Link| link.trouble().filter(|_| !self.shared.router.is_reconnecting(node));
         self.links().iter().map(|(node, links)| (*node, trouble(*node, &links.consensus))).collect()
     }
 

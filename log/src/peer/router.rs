@@ -22,7 +22,7 @@ use crate::{
     limits::MAX_MEMBERS,
     telemetry::{Telemetry, catalog::PEER_ROUND_TRIP_SECONDS},
     vitals::Budget,
-    world::{Connection, InstantOf, Net as _, NetError, Purpose, TunnelEnd, World, tunnel_bytes, tunnel_packet},
+    world::{self, Connection, Instant, Net, NetError, Purpose, TunnelEnd, tunnel_bytes, tunnel_packet},
 };
 use bytes::Bytes;
 use corduroy_proto::v1::{Packet, Ping, Pong, Relay, peer_message::Body, relay};
@@ -31,7 +31,7 @@ use futures::{
     future::{BoxFuture, Shared, pending},
     stream::{self, BoxStream},
 };
-use openraft_rt::{Instant as _, Select2, Select3};
+use openraft_rt::{Select2, Select3};
 use std::{
     collections::{BTreeMap, VecDeque},
     future::poll_fn,
@@ -66,11 +66,11 @@ const MAX_RELAYS: u32 = 3;
 const MAX_RELAYED: u64 = 256;
 
 /// The routes to all other members.
-pub(crate) struct Router<W: World> {
+pub(crate) struct Router {
     me: NodeId,
-    net: W::Net,
+    net: Arc<dyn Net>,
     telemetry: Arc<Telemetry>,
-    began: InstantOf<W>,
+    began: Instant,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// One unit per connection that this node relays.
     relayed: Arc<Budget>,
@@ -102,13 +102,13 @@ impl Default for Lifetime {
     }
 }
 
-impl<W: World> Router<W> {
-    pub(crate) fn new(me: NodeId, net: W::Net, telemetry: Arc<Telemetry>) -> Arc<Self> {
+impl Router {
+    pub(crate) fn new(me: NodeId, net: Arc<dyn Net>, telemetry: Arc<Telemetry>) -> Arc<Self> {
         Arc::new(Router {
             me,
             net,
             telemetry,
-            began: W::now(),
+            began: Instant::now(),
             peers: Mutex::default(),
             relayed: Budget::new(MAX_RELAYED),
         })
@@ -141,8 +141,8 @@ impl<W: World> Router<W> {
         };
         let watcher = Watcher { router: self.clone(), to: address.clone(), probe: None, attempts: BTreeMap::new() };
         let end = peer.watcher.end.clone();
-        drop(W::spawn(async move {
-            W::select2(end, watcher.run()).await;
+        drop(world::spawn(async move {
+            world::select2(end, watcher.run()).await;
         }));
         peer
     }
@@ -192,7 +192,7 @@ impl<W: World> Router<W> {
     }
 
     /// Resolves when the route to a peer changes after this call.
-    pub(super) fn next_change(&self, to: NodeId) -> impl Future<Output = ()> + use<W> {
+    pub(super) fn next_change(&self, to: NodeId) -> impl Future<Output = ()> + use<> {
         let end = self.peers().get(&to).map(|peer| peer.connections.end.clone());
         async move {
             match end {
@@ -207,7 +207,7 @@ impl<W: World> Router<W> {
         loop {
             let known = self.peers().get(&to.id).map(|peer| (peer.state.route(), peer.connections.end.clone()));
             let Some((route, end)) = known else { return self.dial(to, Route::Direct, purpose).await };
-            if let Select2::Second(connection) = W::select2(end.clone(), self.dial(to, route, purpose)).await {
+            if let Select2::Second(connection) = world::select2(end.clone(), self.dial(to, route, purpose)).await {
                 return connection.map(|open| Connection { incoming: until(end, open.incoming), ..open });
             }
         }
@@ -298,10 +298,11 @@ impl<W: World> Router<W> {
                 Route::Via(_) => return,
             };
             if let Ok(callee) = callee {
-                W::select2(pass_on(caller.incoming, callee.outgoing), pass_on(callee.incoming, caller.outgoing)).await;
+                world::select2(pass_on(caller.incoming, callee.outgoing), pass_on(callee.incoming, caller.outgoing))
+                    .await;
             }
         };
-        W::select2(end, relaying).await;
+        world::select2(end, relaying).await;
         Ok(())
     }
 
@@ -309,7 +310,7 @@ impl<W: World> Router<W> {
     pub(crate) async fn accept_tunnel(&self, carrier: Connection, first: Bytes) -> Result<Connection, String> {
         let incoming = stream::iter([Ok(tunnel_packet(first))]).chain(carrier.incoming).boxed();
         let opening = self.net.open_tunnel(Connection { incoming, ..carrier }, TunnelEnd::Callee);
-        let opened = W::timeout(ATTEMPT_TIMEOUT, opening).await.map_err(|_| "its tunnel has no handshake")?;
+        let opened = world::timeout(ATTEMPT_TIMEOUT, opening).await.map_err(|_| "its tunnel has no handshake")?;
         opened.map_err(|error| format!("its tunnel is {error}"))
     }
 }
@@ -361,10 +362,10 @@ fn purpose_from_wire(purpose: relay::Purpose) -> Purpose {
 }
 
 /// A connection for pings.
-struct Probe<W: World> {
+struct Probe {
     connection: Connection,
     /// When each ping without an answer was sent.
-    pings: VecDeque<InstantOf<W>>,
+    pings: VecDeque<Instant>,
     sent: u64,
 }
 
@@ -378,11 +379,11 @@ struct Answer {
     detoured: Vec<NodeId>,
 }
 
-impl<W: World> Probe<W> {
+impl Probe {
     fn ping(&mut self) {
         let ping = Body::Ping(Ping { padding: padding(self.sent.is_multiple_of(PINGS_PER_LARGE_ONE)) });
         if self.pings.len() < MAX_PINGS && self.connection.outgoing.try_send(handshake_packet(ping)).is_ok() {
-            self.pings.push_back(W::now());
+            self.pings.push_back(Instant::now());
             self.sent += 1;
         }
     }
@@ -390,9 +391,9 @@ impl<W: World> Probe<W> {
     /// Pings for some time. `None`: an answer took much longer than `usual`, as it does after a lost packet.
     async fn pass_probation(&mut self, to: NodeId, usual: Duration) -> Option<()> {
         for _ in 0..PROBATION_PINGS {
-            W::sleep(PING_INTERVAL).await;
+            world::sleep(PING_INTERVAL).await;
             self.ping();
-            W::timeout(2 * usual + PING_INTERVAL / 2, self.answer(to)).await.ok()??;
+            world::timeout(2 * usual + PING_INTERVAL / 2, self.answer(to)).await.ok()??;
         }
         Some(())
     }
@@ -409,27 +410,27 @@ impl<W: World> Probe<W> {
 }
 
 /// An attempt at a route. `None`: it has failed.
-type Attempt<W> = BoxFuture<'static, Option<(Probe<W>, Answer)>>;
+type Attempt = BoxFuture<'static, Option<(Probe, Answer)>>;
 
 /// The task that pings one peer, and changes the route to it.
-struct Watcher<W: World> {
-    router: Arc<Router<W>>,
+struct Watcher {
+    router: Arc<Router>,
     to: NodeAddress,
     /// On the current route.
-    probe: Option<Probe<W>>,
-    attempts: BTreeMap<Route, Attempt<W>>,
+    probe: Option<Probe>,
+    attempts: BTreeMap<Route, Attempt>,
 }
 
-impl<W: World> Watcher<W> {
+impl Watcher {
     async fn run(mut self) {
         loop {
             self.probe.iter_mut().for_each(Probe::ping);
             self.start_attempts();
 
-            let mut tick = pin!(W::sleep(PING_INTERVAL));
+            let mut tick = pin!(world::sleep(PING_INTERVAL));
             loop {
                 let answer = next_answer(self.probe.as_mut(), self.to.id);
-                match W::select3(answer, next_success(&mut self.attempts), &mut tick).await {
+                match world::select3(answer, next_success(&mut self.attempts), &mut tick).await {
                     Select3::First(Some(answer)) => self.record_answer(answer),
                     Select3::First(None) => self.record_loss(),
                     Select3::Second((route, probe, answer)) => self.choose(route, probe, answer),
@@ -465,14 +466,14 @@ impl<W: World> Watcher<W> {
         }
     }
 
-    fn attempt(&self, route: Route) -> Attempt<W> {
+    fn attempt(&self, route: Route) -> Attempt {
         let router = self.router.clone();
         let to = self.to.clone();
         let is_preferred = self.with_peer(|peer, _| peer.state.prefers(route)).unwrap_or(false);
         let is_return = self.search() == Search::Direct;
         let attempt = async move {
             if !is_preferred {
-                W::sleep(HEAD_START).await;
+                world::sleep(HEAD_START).await;
             }
             let connection = router.dial(&to, route, Purpose::Consensus).await.ok()?;
             let mut probe = Probe { connection, pings: VecDeque::new(), sent: 0 };
@@ -481,10 +482,10 @@ impl<W: World> Watcher<W> {
             if is_return {
                 probe.pass_probation(to.id, answer.round_trip).await?;
             }
-            W::sleep(GRACE + answer.round_trip).await;
+            world::sleep(GRACE + answer.round_trip).await;
             Some((probe, answer))
         };
-        W::timeout(ATTEMPT_TIMEOUT, attempt).map(|ended| ended.ok().flatten()).boxed()
+        world::timeout(ATTEMPT_TIMEOUT, attempt).map(|ended| ended.ok().flatten()).boxed()
     }
 
     fn record_answer(&mut self, answer: Answer) {
@@ -509,7 +510,7 @@ impl<W: World> Watcher<W> {
         self.start_attempts();
     }
 
-    fn choose(&mut self, route: Route, probe: Probe<W>, answer: Answer) {
+    fn choose(&mut self, route: Route, probe: Probe, answer: Answer) {
         self.probe = Some(probe);
         self.attempts.clear();
         self.with_peer(|peer, now| {
@@ -532,7 +533,7 @@ impl<W: World> Watcher<W> {
     }
 }
 
-async fn next_answer<W: World>(probe: Option<&mut Probe<W>>, from: NodeId) -> Option<Answer> {
+async fn next_answer(probe: Option<&mut Probe>, from: NodeId) -> Option<Answer> {
     match probe {
         Some(probe) => probe.answer(from).await,
         None => pending().await,
@@ -540,9 +541,7 @@ async fn next_answer<W: World>(probe: Option<&mut Probe<W>>, from: NodeId) -> Op
 }
 
 /// Waits until an attempt succeeds. Removes those that have ended.
-fn next_success<W: World>(
-    attempts: &mut BTreeMap<Route, Attempt<W>>,
-) -> impl Future<Output = (Route, Probe<W>, Answer)> + Send {
+fn next_success(attempts: &mut BTreeMap<Route, Attempt>) -> impl Future<Output = (Route, Probe, Answer)> + Send {
     poll_fn(|cx| {
         let mut success = None;
         attempts.retain(|route, attempt| {

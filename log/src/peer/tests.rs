@@ -1,8 +1,8 @@
 //! What works while a fault of the network lasts, in clusters in virtual time.
 use crate::{
     Consistency, Log, NewRecord, NewTopic, NodeId, Term,
-    testing::{Sim, SimCluster, SimLink, SimWorld, rounds},
-    world::World as _,
+    testing::{Sim, SimCluster, SimLink, rounds},
+    world::{self, Instant},
 };
 use futures::future::join_all;
 use std::time::Duration;
@@ -41,19 +41,19 @@ fn detours(cluster: &SimCluster, node: NodeId) -> Vec<(NodeId, NodeId)> {
 }
 
 /// Appends to a partition, and reads its end. Returns the time that the slower of both took.
-async fn append_and_read(log: &Log<SimWorld>, partition: u32) -> Duration {
+async fn append_and_read(log: &Log, partition: u32) -> Duration {
     let node = log.node();
     let append = async {
-        let began = SimWorld::now();
+        let began = Instant::now();
         let appended = log.append_to(TOPIC, partition, vec![NewRecord::new("placed")]).await;
         appended.unwrap_or_else(|error| panic!("append at node {node}: {error}"));
-        SimWorld::now() - began
+        Instant::now() - began
     };
     let read = async {
-        let began = SimWorld::now();
+        let began = Instant::now();
         let offsets = log.offsets(TOPIC, partition, Consistency::Linearizable).await;
         offsets.unwrap_or_else(|error| panic!("read at node {node}: {error}"));
-        SimWorld::now() - began
+        Instant::now() - began
     };
     let (append, read) = futures::join!(append, read);
     append.max(read)
@@ -62,13 +62,13 @@ async fn append_and_read(log: &Log<SimWorld>, partition: u32) -> Duration {
 /// Uses every partition at these nodes, several times a second. No call may fail. Returns the time of the slowest one.
 async fn use_for(time: Duration, cluster: &SimCluster, nodes: &[NodeId]) -> Duration {
     let partitions = cluster.nodes().len() as u32;
-    let at_node = async move |log: Log<SimWorld>| {
-        let began = SimWorld::now();
+    let at_node = async move |log: Log| {
+        let began = Instant::now();
         let mut slowest = Duration::ZERO;
-        while SimWorld::now() - began < time {
+        while Instant::now() - began < time {
             let times = join_all((0..partitions).map(|partition| append_and_read(&log, partition))).await;
             slowest = times.into_iter().fold(slowest, Duration::max);
-            SimWorld::sleep(ms(430)).await;
+            world::sleep(ms(430)).await;
         }
         slowest
     };

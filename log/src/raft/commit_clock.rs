@@ -2,9 +2,8 @@
 use crate::{
     id::{LogId, NodeId, Term, Vote},
     telemetry::Telemetry,
-    world::{InstantOf, World},
+    world::Instant,
 };
-use openraft_rt::Instant as _;
 use std::{
     collections::VecDeque,
     sync::{Arc, Mutex, MutexGuard},
@@ -14,10 +13,10 @@ use std::{
 const MAX_TIMED: usize = 256;
 
 /// The times of one replica's entries.
-pub(crate) struct CommitClock<W: World> {
+pub(crate) struct CommitClock {
     node: NodeId,
     telemetry: Arc<Telemetry>,
-    times: Mutex<Times<InstantOf<W>>>,
+    times: Mutex<Times<Instant>>,
 }
 
 struct Times<T> {
@@ -29,13 +28,13 @@ struct Times<T> {
     term_start: Option<(LogId, T)>,
 }
 
-impl<W: World> CommitClock<W> {
+impl CommitClock {
     pub(crate) fn new(node: NodeId, telemetry: Arc<Telemetry>) -> Self {
         let times = Times { appended: VecDeque::new(), committed: None, term_start: None };
         CommitClock { node, telemetry, times: Mutex::new(times) }
     }
 
-    fn times(&self) -> MutexGuard<'_, Times<InstantOf<W>>> {
+    fn times(&self) -> MutexGuard<'_, Times<Instant>> {
         self.times.lock().expect("bookkeeping does not panic")
     }
 
@@ -46,7 +45,7 @@ impl<W: World> CommitClock<W> {
             if appended.len() == MAX_TIMED {
                 appended.pop_front();
             }
-            appended.push_back((last, W::now()));
+            appended.push_back((last, Instant::now()));
         }
     }
 
@@ -55,8 +54,8 @@ impl<W: World> CommitClock<W> {
         while let Some((id, at)) = times.appended.pop_front_if(|(id, _)| *id <= last) {
             // Otherwise a later leader has committed or replaced it.
             if id.term == last.term {
-                let now = W::now();
-                self.telemetry.majority.record(now.saturating_duration_since(at));
+                let now = Instant::now();
+                self.telemetry.majority.record(now - at);
                 times.committed.get_or_insert((id.index, now));
                 if times.term_start.is_none_or(|(first, _)| first.term < id.term) {
                     times.term_start = Some((id, now));
@@ -73,7 +72,7 @@ impl<W: World> CommitClock<W> {
     }
 
     /// The first entry that this replica has committed in a term, and when. `None`: it has committed none in that term.
-    pub(crate) fn term_start(&self, term: Term) -> Option<(u64, InstantOf<W>)> {
+    pub(crate) fn term_start(&self, term: Term) -> Option<(u64, Instant)> {
         self.times().term_start.filter(|(first, _)| first.term == term).map(|(first, at)| (first.index, at))
     }
 }

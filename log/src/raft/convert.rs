@@ -5,7 +5,6 @@ use crate::{
     content::{ContentError, decode_exact},
     id::{LogId, NodeId, PartitionId, Vote},
     wal::{EntryKind, WalEntry},
-    world::World,
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
@@ -19,22 +18,22 @@ use openraft::{
 use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) fn to_log_id<W: World>(id: LogId) -> LogIdOf<TypeConfig<W>> {
-    openraft::LogId::new(CommittedLeaderIdOf::<TypeConfig<W>>::from(id.term), id.index)
+pub(crate) fn to_log_id(id: LogId) -> LogIdOf<TypeConfig> {
+    openraft::LogId::new(CommittedLeaderIdOf::<TypeConfig>::from(id.term), id.index)
 }
 
-pub(crate) fn from_log_id<W: World>(id: &LogIdOf<TypeConfig<W>>) -> LogId {
+pub(crate) fn from_log_id(id: &LogIdOf<TypeConfig>) -> LogId {
     LogId { term: id.committed_leader_id().term, index: id.index() }
 }
 
-pub(crate) fn to_vote<W: World>(vote: Vote) -> VoteOf<TypeConfig<W>> {
+pub(crate) fn to_vote(vote: Vote) -> VoteOf<TypeConfig> {
     match vote.committed {
-        true => VoteOf::<TypeConfig<W>>::new_committed(vote.term, vote.node),
-        false => VoteOf::<TypeConfig<W>>::new(vote.term, vote.node),
+        true => VoteOf::<TypeConfig>::new_committed(vote.term, vote.node),
+        false => VoteOf::<TypeConfig>::new(vote.term, vote.node),
     }
 }
 
-pub(crate) fn from_vote<W: World>(vote: &VoteOf<TypeConfig<W>>) -> Vote {
+pub(crate) fn from_vote(vote: &VoteOf<TypeConfig>) -> Vote {
     Vote { term: vote.leader_id.term(), node: *vote.leader_id.node_id(), committed: vote.committed }
 }
 
@@ -60,7 +59,7 @@ pub(crate) enum EntryError {
 }
 
 /// Converts an entry of openraft to one of the WAL.
-pub(crate) fn entry_to_wal<W: World>(entry: &EntryOf<TypeConfig<W>>) -> WalEntry {
+pub(crate) fn entry_to_wal(entry: &EntryOf<TypeConfig>) -> WalEntry {
     let (kind, payload, crc) = match &entry.payload {
         EntryPayload::Blank => (EntryKind::Blank, Bytes::new(), 0),
         EntryPayload::Normal(batch) => (EntryKind::Batch, batch.bytes().clone(), batch.crc()),
@@ -70,11 +69,11 @@ pub(crate) fn entry_to_wal<W: World>(entry: &EntryOf<TypeConfig<W>>) -> WalEntry
             (EntryKind::Membership, payload, crc)
         }
     };
-    WalEntry { id: from_log_id::<W>(&entry.log_id), kind, payload, crc }
+    WalEntry { id: from_log_id(&entry.log_id), kind, payload, crc }
 }
 
 /// Converts an entry of the WAL to one of openraft. The caller must have verified the checksum of the payload.
-pub(crate) fn entry_from_wal<W: World>(entry: WalEntry) -> Result<EntryOf<TypeConfig<W>>, EntryError> {
+pub(crate) fn entry_from_wal(entry: WalEntry) -> Result<EntryOf<TypeConfig>, EntryError> {
     let payload = match entry.kind {
         EntryKind::Blank => EntryPayload::Blank,
         EntryKind::Membership => {
@@ -91,7 +90,7 @@ pub(crate) fn entry_from_wal<W: World>(entry: WalEntry) -> Result<EntryOf<TypeCo
             EntryPayload::Normal(batch.map_err(|error| EntryError::Batch(entry.id, error))?)
         }
     };
-    Ok(Entry { log_id: to_log_id::<W>(entry.id), payload })
+    Ok(Entry { log_id: to_log_id(entry.id), payload })
 }
 
 pub(crate) fn log_id_to_wire(id: LogId) -> pb::LogId {
@@ -110,8 +109,8 @@ pub(crate) fn vote_from_wire(vote: Option<&pb::Vote>) -> Vote {
     vote.map_or_else(Vote::default, |vote| Vote { term: vote.term, node: vote.node, committed: vote.committed })
 }
 
-pub(crate) fn entry_to_wire<W: World>(entry: &EntryOf<TypeConfig<W>>) -> pb::Entry {
-    wal_entry_to_wire(entry_to_wal::<W>(entry))
+pub(crate) fn entry_to_wire(entry: &EntryOf<TypeConfig>) -> pb::Entry {
+    wal_entry_to_wire(entry_to_wal(entry))
 }
 
 pub(crate) fn wal_entry_to_wire(WalEntry { id, kind, payload, crc }: WalEntry) -> pb::Entry {
@@ -123,8 +122,8 @@ pub(crate) fn wal_entry_to_wire(WalEntry { id, kind, payload, crc }: WalEntry) -
     pb::Entry { term: id.term, index: id.index, kind: kind.into(), payload, crc }
 }
 
-fn entry_from_wire<W: World>(entry: pb::Entry) -> Result<EntryOf<TypeConfig<W>>, EntryError> {
-    entry_from_wal::<W>(wal_entry_from_wire(entry)?)
+fn entry_from_wire(entry: pb::Entry) -> Result<EntryOf<TypeConfig>, EntryError> {
+    entry_from_wal(wal_entry_from_wire(entry)?)
 }
 
 /// Converts an entry from a peer or a backup, and verifies its checksum.
@@ -143,13 +142,13 @@ pub(crate) fn wal_entry_from_wire(entry: pb::Entry) -> Result<WalEntry, EntryErr
     Ok(WalEntry { id, kind, payload: entry.payload, crc: entry.crc })
 }
 
-pub(crate) fn append_to_wire<W: World>(stream: u64, request: &AppendEntriesRequest<TypeConfig<W>>) -> pb::AppendBatch {
+pub(crate) fn append_to_wire(stream: u64, request: &AppendEntriesRequest<TypeConfig>) -> pb::AppendBatch {
     pb::AppendBatch {
         stream,
-        vote: Some(vote_to_wire(from_vote::<W>(&request.vote))),
-        prev: request.prev_log_id.as_ref().map(|id| log_id_to_wire(from_log_id::<W>(id))),
-        commit: request.leader_commit.as_ref().map(|id| log_id_to_wire(from_log_id::<W>(id))),
-        entries: request.entries.iter().map(entry_to_wire::<W>).collect(),
+        vote: Some(vote_to_wire(from_vote(&request.vote))),
+        prev: request.prev_log_id.as_ref().map(|id| log_id_to_wire(from_log_id(id))),
+        commit: request.leader_commit.as_ref().map(|id| log_id_to_wire(from_log_id(id))),
+        entries: request.entries.iter().map(entry_to_wire).collect(),
         no_ack: false,
     }
 }
@@ -165,37 +164,32 @@ pub(super) fn check_consecutive(append: &pb::AppendBatch) -> Result<(), EntryErr
     Ok(())
 }
 
-pub(crate) fn to_append_request<W: World>(
-    append: pb::AppendBatch,
-) -> Result<AppendEntriesRequest<TypeConfig<W>>, EntryError> {
+pub(crate) fn to_append_request(append: pb::AppendBatch) -> Result<AppendEntriesRequest<TypeConfig>, EntryError> {
     check_consecutive(&append)?;
     Ok(AppendEntriesRequest {
-        vote: to_vote::<W>(vote_from_wire(append.vote.as_ref())),
-        prev_log_id: append.prev.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id))),
-        leader_commit: append.commit.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id))),
-        entries: append.entries.into_iter().map(entry_from_wire::<W>).collect::<Result<_, _>>()?,
+        vote: to_vote(vote_from_wire(append.vote.as_ref())),
+        prev_log_id: append.prev.as_ref().map(|id| to_log_id(log_id_from_wire(id))),
+        leader_commit: append.commit.as_ref().map(|id| to_log_id(log_id_from_wire(id))),
+        entries: append.entries.into_iter().map(entry_from_wire).collect::<Result<_, _>>()?,
     })
 }
 
 /// A heartbeat is an append without entries.
-pub(crate) fn heartbeat_request<W: World>(beat: &pb::Heartbeat) -> AppendEntriesRequest<TypeConfig<W>> {
+pub(crate) fn heartbeat_request(beat: &pb::Heartbeat) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
-        vote: to_vote::<W>(vote_from_wire(beat.vote.as_ref())),
-        prev_log_id: beat.prev.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id))),
-        leader_commit: beat.commit.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id))),
+        vote: to_vote(vote_from_wire(beat.vote.as_ref())),
+        prev_log_id: beat.prev.as_ref().map(|id| to_log_id(log_id_from_wire(id))),
+        leader_commit: beat.commit.as_ref().map(|id| to_log_id(log_id_from_wire(id))),
         entries: Vec::new(),
     }
 }
 
-pub(crate) fn heartbeat_to_wire<W: World>(
-    partition: PartitionId,
-    request: &AppendEntriesRequest<TypeConfig<W>>,
-) -> pb::Heartbeat {
+pub(crate) fn heartbeat_to_wire(partition: PartitionId, request: &AppendEntriesRequest<TypeConfig>) -> pb::Heartbeat {
     pb::Heartbeat {
         partition: partition.0,
-        vote: Some(vote_to_wire(from_vote::<W>(&request.vote))),
-        prev: request.prev_log_id.as_ref().map(|id| log_id_to_wire(from_log_id::<W>(id))),
-        commit: request.leader_commit.as_ref().map(|id| log_id_to_wire(from_log_id::<W>(id))),
+        vote: Some(vote_to_wire(from_vote(&request.vote))),
+        prev: request.prev_log_id.as_ref().map(|id| log_id_to_wire(from_log_id(id))),
+        commit: request.leader_commit.as_ref().map(|id| log_id_to_wire(from_log_id(id))),
     }
 }
 
@@ -225,15 +219,15 @@ pub(crate) fn sole_member(node: NodeId) -> Bytes {
     encode_membership(&Membership::new_with_defaults(vec![BTreeSet::from([node])], [node]))
 }
 
-pub(crate) fn transfer_to_wire<W: World>(request: &TransferLeaderRequest<TypeConfig<W>>) -> pb::TransferLeader {
+pub(crate) fn transfer_to_wire(request: &TransferLeaderRequest<TypeConfig>) -> pb::TransferLeader {
     pb::TransferLeader {
-        from: Some(vote_to_wire(from_vote::<W>(request.from_leader()))),
+        from: Some(vote_to_wire(from_vote(request.from_leader()))),
         to: *request.to_node_id(),
-        last_log_id: request.last_log_id().map(|id| log_id_to_wire(from_log_id::<W>(id))),
+        last_log_id: request.last_log_id().map(|id| log_id_to_wire(from_log_id(id))),
     }
 }
 
-pub(crate) fn transfer_request<W: World>(transfer: &pb::TransferLeader) -> TransferLeaderRequest<TypeConfig<W>> {
-    let last = transfer.last_log_id.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id)));
-    TransferLeaderRequest::new(to_vote::<W>(vote_from_wire(transfer.from.as_ref())), transfer.to, last)
+pub(crate) fn transfer_request(transfer: &pb::TransferLeader) -> TransferLeaderRequest<TypeConfig> {
+    let last = transfer.last_log_id.as_ref().map(|id| to_log_id(log_id_from_wire(id)));
+    TransferLeaderRequest::new(to_vote(vote_from_wire(transfer.from.as_ref())), transfer.to, last)
 }

@@ -12,7 +12,7 @@ use crate::{
     halt::Halt,
     id::{LogId, NodeId, Term, Vote},
     wal::{EntryKind, PartitionLog, WalEntry},
-    world::{Tasks, World},
+    world,
 };
 use futures::{Stream, stream};
 use openraft::{
@@ -33,28 +33,28 @@ pub(super) const READ_BYTES: u64 = 256 << 10;
 
 /// The Raft log of one partition. Clones share it and serve as readers.
 #[derive(Clone)]
-pub(crate) struct LogStore<W: World> {
-    wal: PartitionLog<W>,
-    clock: Arc<CommitClock<W>>,
+pub(crate) struct LogStore {
+    wal: PartitionLog,
+    clock: Arc<CommitClock>,
 }
 
-impl<W: World> LogStore<W> {
-    pub(crate) fn new(wal: PartitionLog<W>, clock: CommitClock<W>) -> Self {
+impl LogStore {
+    pub(crate) fn new(wal: PartitionLog, clock: CommitClock) -> Self {
         LogStore { wal, clock: Arc::new(clock) }
     }
 
-    pub(crate) fn clock(&self) -> &CommitClock<W> {
+    pub(crate) fn clock(&self) -> &CommitClock {
         &self.clock
     }
 
-    pub(crate) fn wal(&self) -> &PartitionLog<W> {
+    pub(crate) fn wal(&self) -> &PartitionLog {
         &self.wal
     }
 
     /// Reads entries of a range: at least one if it has any, about `max_bytes` of payload.
-    pub(crate) fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<EntryOf<TypeConfig<W>>>> {
+    pub(crate) fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<EntryOf<TypeConfig>>> {
         let entries = self.wal.entries(range, max_bytes)?;
-        entries.into_iter().map(|entry| entry_from_wal::<W>(entry).map_err(unusable::<W>)).collect()
+        entries.into_iter().map(|entry| entry_from_wal(entry).map_err(unusable)).collect()
     }
 
     /// As [`LogStore::read`], but waits for the repair of damaged entries.
@@ -62,7 +62,7 @@ impl<W: World> LogStore<W> {
         &self,
         range: Range<u64>,
         max_bytes: u64,
-    ) -> io::Result<Vec<EntryOf<TypeConfig<W>>>> {
+    ) -> io::Result<Vec<EntryOf<TypeConfig>>> {
         loop {
             match self.read(range.clone(), max_bytes) {
                 Err(error) => self.wal.await_repair(error).await?,
@@ -77,10 +77,10 @@ impl<W: World> LogStore<W> {
         &self,
         range: Range<u64>,
         max_bytes: u64,
-    ) -> io::Result<Vec<EntryOf<TypeConfig<W>>>> {
+    ) -> io::Result<Vec<EntryOf<TypeConfig>>> {
         while !self.wal.is_in_memory(range.start) {
             let (store, range) = (self.clone(), range.clone());
-            match <W::Tasks as AsyncRuntime>::spawn_blocking(move || store.read(range, max_bytes)).await? {
+            match world::spawn_blocking(move || store.read(range, max_bytes)).await? {
                 Err(error) => self.wal.await_repair(error).await?,
                 entries => return entries,
             }
@@ -130,8 +130,8 @@ impl<W: World> LogStore<W> {
 }
 
 /// Appends batches and a membership with this node alone, in a new term, and marks the whole log as committed. Raft must not be running.
-pub(crate) async fn become_sole_member<W: World>(
-    log: &PartitionLog<W>,
+pub(crate) async fn become_sole_member(
+    log: &PartitionLog,
     node: NodeId,
     term: Term,
     batches: Vec<Batch>,
@@ -156,26 +156,22 @@ fn missing(index: u64) -> io::Error {
 }
 
 /// An intact entry that this build cannot read halts the node. If it were skipped, the replicas would differ.
-fn unusable<W: World>(error: EntryError) -> io::Error {
-    <W::Tasks as Tasks>::halt(Halt::UnknownEntry(error.to_string()));
+fn unusable(error: EntryError) -> io::Error {
+    world::halt(Halt::UnknownEntry(error.to_string()));
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-impl<W: World> RaftLogReader<TypeConfig<W>> for LogStore<W> {
+impl RaftLogReader<TypeConfig> for LogStore {
     /// Reads all entries of the range, however large they are. openraft only asks for single entries, and at the start for those not known
     /// to be committed, 64 at a time. Their size was limited when they were appended.
-    async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<EntryOf<TypeConfig<W>>>, io::Error>
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<EntryOf<TypeConfig>>, io::Error>
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
         self.read_repaired(self.clamp(&range), u64::MAX).await
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<EntryOf<TypeConfig<W>>>, io::Error> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<EntryOf<TypeConfig>>, io::Error> {
         self.read_in_background(start..end, READ_BYTES).await
     }
 
@@ -184,11 +180,11 @@ impl<W: World> RaftLogReader<TypeConfig<W>> for LogStore<W> {
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
-    ) -> impl Stream<Item = Result<EntryOf<TypeConfig<W>>, io::Error>> + Send
+    ) -> impl Stream<Item = Result<EntryOf<TypeConfig>, io::Error>> + Send
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let entry = |id| Entry { log_id: to_log_id::<W>(id), payload: EntryPayload::Blank };
+        let entry = |id| Entry { log_id: to_log_id(id), payload: EntryPayload::Blank };
         let range = self.clamp(&range);
         let wal = self.wal.clone();
         stream::iter(range.map(move |index| wal.log_id(index).map(entry).ok_or_else(|| missing(index))))
@@ -197,31 +193,31 @@ impl<W: World> RaftLogReader<TypeConfig<W>> for LogStore<W> {
     /// The last log id of each term. Uses the index in memory, while openraft's default implementation reads entries.
     async fn get_key_log_ids(
         &mut self,
-        range: RangeInclusive<LogIdOf<TypeConfig<W>>>,
-    ) -> Result<Vec<LogIdOf<TypeConfig<W>>>, io::Error> {
-        let mut at = from_log_id::<W>(range.start());
-        let last = from_log_id::<W>(range.end());
+        range: RangeInclusive<LogIdOf<TypeConfig>>,
+    ) -> Result<Vec<LogIdOf<TypeConfig>>, io::Error> {
+        let mut at = from_log_id(range.start());
+        let last = from_log_id(range.end());
         let mut found = Vec::new();
         while at.term != last.term {
             let (end, next) = self.end_of_term(at, last)?;
-            found.push(to_log_id::<W>(end));
+            found.push(to_log_id(end));
             at = next;
         }
-        found.push(to_log_id::<W>(last));
+        found.push(to_log_id(last));
         Ok(found)
     }
 
-    async fn read_vote(&mut self) -> Result<Option<VoteOf<TypeConfig<W>>>, io::Error> {
-        Ok(self.wal.vote().map(to_vote::<W>))
+    async fn read_vote(&mut self) -> Result<Option<VoteOf<TypeConfig>>, io::Error> {
+        Ok(self.wal.vote().map(to_vote))
     }
 }
 
-impl<W: World> RaftLogStorage<TypeConfig<W>> for LogStore<W> {
+impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig<W>>, io::Error> {
-        let last_purged_log_id = self.wal.purged().map(to_log_id::<W>);
-        let last_log_id = self.wal.last().map(to_log_id::<W>).or(last_purged_log_id);
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
+        let last_purged_log_id = self.wal.purged().map(to_log_id);
+        let last_log_id = self.wal.last().map(to_log_id).or(last_purged_log_id);
         Ok(LogState { last_purged_log_id, last_log_id })
     }
 
@@ -229,27 +225,27 @@ impl<W: World> RaftLogStorage<TypeConfig<W>> for LogStore<W> {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &VoteOf<TypeConfig<W>>) -> Result<(), io::Error> {
-        self.wal.save_vote(from_vote::<W>(vote)).await
+    async fn save_vote(&mut self, vote: &VoteOf<TypeConfig>) -> Result<(), io::Error> {
+        self.wal.save_vote(from_vote(vote)).await
     }
 
-    async fn save_committed(&mut self, committed: Option<LogIdOf<TypeConfig<W>>>) -> Result<(), io::Error> {
-        let committed = committed.as_ref().map(from_log_id::<W>);
+    async fn save_committed(&mut self, committed: Option<LogIdOf<TypeConfig>>) -> Result<(), io::Error> {
+        let committed = committed.as_ref().map(from_log_id);
         self.wal.save_committed(committed);
         committed.inspect(|last| self.clock.committed(*last));
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogIdOf<TypeConfig<W>>>, io::Error> {
-        Ok(self.wal.committed().map(to_log_id::<W>))
+    async fn read_committed(&mut self) -> Result<Option<LogIdOf<TypeConfig>>, io::Error> {
+        Ok(self.wal.committed().map(to_log_id))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig<W>>) -> Result<(), io::Error>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
-        I: IntoIterator<Item = EntryOf<TypeConfig<W>>> + Send,
+        I: IntoIterator<Item = EntryOf<TypeConfig>> + Send,
         I::IntoIter: Send,
     {
-        let entries: Vec<_> = entries.into_iter().map(|entry| entry_to_wal::<W>(&entry)).collect();
+        let entries: Vec<_> = entries.into_iter().map(|entry| entry_to_wal(&entry)).collect();
         if let (Some(last), Some(vote)) = (entries.last(), self.wal.vote()) {
             self.clock.appended(last.id, vote);
         }
@@ -257,11 +253,11 @@ impl<W: World> RaftLogStorage<TypeConfig<W>> for LogStore<W> {
         Ok(())
     }
 
-    async fn truncate_after(&mut self, last: Option<LogIdOf<TypeConfig<W>>>) -> Result<(), io::Error> {
+    async fn truncate_after(&mut self, last: Option<LogIdOf<TypeConfig>>) -> Result<(), io::Error> {
         self.wal.truncate_after(last.map(|id| id.index())).await
     }
 
-    async fn purge(&mut self, upto: LogIdOf<TypeConfig<W>>) -> Result<(), io::Error> {
-        self.wal.purge(from_log_id::<W>(&upto)).await
+    async fn purge(&mut self, upto: LogIdOf<TypeConfig>) -> Result<(), io::Error> {
+        self.wal.purge(from_log_id(&upto)).await
     }
 }

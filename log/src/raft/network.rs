@@ -14,7 +14,7 @@ use crate::{
     partition::{Checkpoints, CopyLimit, NodeContext},
     peer::{AppendStream, PeerError, Peers, append_size},
     vitals::{Vitals, Voters},
-    world::World,
+    world,
 };
 use corduroy_proto::v1::{self as pb, append_ack::Outcome, peer_request, peer_response};
 use futures::{
@@ -65,23 +65,23 @@ impl StreamFloor {
 }
 
 /// Creates the network clients of one partition's Raft group.
-pub(crate) struct Network<W: World> {
+pub(crate) struct Network {
     partition: PartitionId,
     voters: Arc<Voters>,
     floor: Arc<StreamFloor>,
-    peers: Arc<Peers<W>>,
-    vitals: Arc<Vitals<W>>,
-    copy_limit: Arc<CopyLimit<W>>,
-    checkpoints: Checkpoints<W>,
+    peers: Arc<Peers>,
+    vitals: Arc<Vitals>,
+    copy_limit: Arc<CopyLimit>,
+    checkpoints: Checkpoints,
     answer_timeout: Duration,
 }
 
-impl<W: World> Network<W> {
+impl Network {
     pub(crate) fn new(
         partition: PartitionId,
         voters: Arc<Voters>,
         floor: Arc<StreamFloor>,
-        host: &NodeContext<W>,
+        host: &NodeContext,
     ) -> Self {
         let (peers, vitals, copy_limit) = (host.peers.clone(), host.vitals.clone(), host.copy_limit.clone());
         Network {
@@ -96,7 +96,7 @@ impl<W: World> Network<W> {
         }
     }
 
-    fn client(&self, target: NodeId, heartbeats_only: bool) -> PeerClient<W> {
+    fn client(&self, target: NodeId, heartbeats_only: bool) -> PeerClient {
         PeerClient {
             target,
             partition: self.partition,
@@ -113,30 +113,30 @@ impl<W: World> Network<W> {
     }
 }
 
-impl<W: World> RaftNetworkFactory<TypeConfig<W>> for Network<W> {
-    type Network = PeerClient<W>;
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = PeerClient;
 
-    async fn new_client(&mut self, target: NodeId, _: &EmptyNode) -> PeerClient<W> {
+    async fn new_client(&mut self, target: NodeId, _: &EmptyNode) -> PeerClient {
         self.client(target, false)
     }
 
     /// Heartbeats share messages with those of other groups. A replication stream would be opened and closed for each of them.
-    async fn new_heartbeat_client(&mut self, target: NodeId, _: &EmptyNode) -> PeerClient<W> {
+    async fn new_heartbeat_client(&mut self, target: NodeId, _: &EmptyNode) -> PeerClient {
         self.client(target, true)
     }
 }
 
 /// The client of one partition's Raft group for one peer. It finds the link for each request or stream, because links
 /// come and go with the members.
-pub(crate) struct PeerClient<W: World> {
+pub(crate) struct PeerClient {
     target: NodeId,
     partition: PartitionId,
     voters: Arc<Voters>,
     floor: Arc<StreamFloor>,
-    peers: Arc<Peers<W>>,
-    vitals: Arc<Vitals<W>>,
-    copy_limit: Arc<CopyLimit<W>>,
-    checkpoints: Checkpoints<W>,
+    peers: Arc<Peers>,
+    vitals: Arc<Vitals>,
+    copy_limit: Arc<CopyLimit>,
+    checkpoints: Checkpoints,
     /// Time for the answer to a heartbeat or a vote.
     answer_timeout: Duration,
     /// Index of the last entry that was committed when this client began to send.
@@ -145,34 +145,34 @@ pub(crate) struct PeerClient<W: World> {
     heartbeats_only: bool,
 }
 
-type Rpc<W, T> = Result<T, RPCError<TypeConfig<W>>>;
-type AppendResults<'s, W> = BoxStream<'s, Rpc<W, AppendResult<TypeConfig<W>>>>;
+type Rpc<T> = Result<T, RPCError<TypeConfig>>;
+type AppendResults<'s> = BoxStream<'s, Rpc<AppendResult<TypeConfig>>>;
 
-fn unreachable<W: World>(error: &PeerError) -> RPCError<TypeConfig<W>> {
+fn unreachable(error: &PeerError) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(error))
 }
 
-impl<W: World> PeerClient<W> {
+impl PeerClient {
     /// Opens a replication stream. `None`: there is no connection.
     fn open_append(&self) -> Option<AppendStream> {
         self.peers.bulk(self.target)?.session()?.open_append(self.partition)
     }
 
-    async fn request(&self, body: peer_request::Body, deadline: Duration) -> Rpc<W, peer_response::Body> {
+    async fn request(&self, body: peer_request::Body, deadline: Duration) -> Rpc<peer_response::Body> {
         let link = self.peers.link(self.target).ok_or_else(|| unreachable(&PeerError::NotConnected(self.target)))?;
         link.request(self.partition, body, deadline).await.map_err(|error| unreachable(&error))
     }
 
     /// Fails if this node's disk does not respond, so that the node does not look alive (R25). This stops heartbeats and entries, but not
     /// votes.
-    fn check_silent(&self) -> Rpc<W, ()> {
+    fn check_silent(&self) -> Rpc<()> {
         if self.vitals.is_silent(&self.voters) {
             return Err(unreachable(&PeerError::OwnDiskStuck(self.target)));
         }
         Ok(())
     }
 
-    fn too_far_behind(&self) -> RPCError<TypeConfig<W>> {
+    fn too_far_behind(&self) -> RPCError<TypeConfig> {
         unreachable(&PeerError::Unavailable(self.target, "it lacks entries that are being purged".into()))
     }
 
@@ -192,71 +192,66 @@ impl<W: World> PeerClient<W> {
     }
 
     /// Sends a heartbeat and waits for the answer. openraft sends no other one meanwhile, and a busy peer drops it unanswered.
-    async fn send_heartbeat(
-        &self,
-        request: AppendEntriesRequest<TypeConfig<W>>,
-    ) -> Rpc<W, AppendResult<TypeConfig<W>>> {
+    async fn send_heartbeat(&self, request: AppendEntriesRequest<TypeConfig>) -> Rpc<AppendResult<TypeConfig>> {
         self.check_silent()?;
         let target = self.target;
         let not_connected = || unreachable(&PeerError::NotConnected(target));
         let link = self.peers.link(target).ok_or_else(not_connected)?;
         let session = link.session().ok_or_else(not_connected)?;
-        let pending = session.beat(heartbeat_to_wire::<W>(self.partition, &request)).ok_or_else(not_connected)?;
-        let answer = W::timeout(self.answer_limit(), pending.answer()).await;
+        let pending = session.beat(heartbeat_to_wire(self.partition, &request)).ok_or_else(not_connected)?;
+        let answer = world::timeout(self.answer_limit(), pending.answer()).await;
         let late = |_| unreachable(&PeerError::Unavailable(target, "it has not answered a heartbeat".into()));
         let ack = answer.map_err(late)?.ok_or_else(|| unreachable(&PeerError::Lost(target)))?;
         append_result(target, ack.outcome)
     }
 
-    async fn request_vote(&self, body: peer_request::Body) -> Rpc<W, VoteResponse<TypeConfig<W>>> {
+    async fn request_vote(&self, body: peer_request::Body) -> Rpc<VoteResponse<TypeConfig>> {
         let (peer_response::Body::Vote(answer) | peer_response::Body::PreVote(answer)) =
             self.request(body, self.answer_limit()).await?
         else {
             return Err(unreachable(&PeerError::Unexpected(self.target)));
         };
-        let last = answer.last_log_id.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id)));
-        Ok(VoteResponse::new(to_vote::<W>(vote_from_wire(answer.vote.as_ref())), last, answer.granted))
+        let last = answer.last_log_id.as_ref().map(|id| to_log_id(log_id_from_wire(id)));
+        Ok(VoteResponse::new(to_vote(vote_from_wire(answer.vote.as_ref())), last, answer.granted))
     }
 }
 
-fn append_result<W: World>(target: NodeId, outcome: Option<Outcome>) -> Rpc<W, AppendResult<TypeConfig<W>>> {
+fn append_result(target: NodeId, outcome: Option<Outcome>) -> Rpc<AppendResult<TypeConfig>> {
     match outcome {
-        Some(Outcome::Matched(matched)) => {
-            Ok(Ok(matched.log_id.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id)))))
-        }
+        Some(Outcome::Matched(matched)) => Ok(Ok(matched.log_id.as_ref().map(|id| to_log_id(log_id_from_wire(id))))),
         Some(Outcome::Conflict(id)) => {
-            Ok(Err(AppendError::Conflict { log_id: to_log_id::<W>(log_id_from_wire(&id)), hint: None }))
+            Ok(Err(AppendError::Conflict { log_id: to_log_id(log_id_from_wire(&id)), hint: None }))
         }
-        Some(Outcome::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(to_vote::<W>(vote_from_wire(Some(&vote)))))),
+        Some(Outcome::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(to_vote(vote_from_wire(Some(&vote)))))),
         Some(Outcome::Failed(why)) => Err(unreachable(&PeerError::Unavailable(target, why))),
         None => Err(unreachable(&PeerError::Unexpected(target))),
     }
 }
 
-fn vote_to_request<W: World>(request: &VoteRequest<TypeConfig<W>>) -> pb::VoteRequest {
+fn vote_to_request(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
     pb::VoteRequest {
-        vote: Some(vote_to_wire(from_vote::<W>(&request.vote))),
-        last_log_id: request.last_log_id.as_ref().map(|id| log_id_to_wire(from_log_id::<W>(id))),
-        transfer_from: request.leadership_transfer_from.as_ref().map(|vote| vote_to_wire(from_vote::<W>(vote))),
+        vote: Some(vote_to_wire(from_vote(&request.vote))),
+        last_log_id: request.last_log_id.as_ref().map(|id| log_id_to_wire(from_log_id(id))),
+        transfer_from: request.leadership_transfer_from.as_ref().map(|vote| vote_to_wire(from_vote(vote))),
     }
 }
 
-impl<W: World> RaftNetworkV2<TypeConfig<W>> for PeerClient<W> {
+impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<TypeConfig<W>>,
+        request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<W, AppendResult<TypeConfig<W>>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let target = self.target;
         let mut answers = self.stream_append(stream::iter([request]), option).await?;
         answers.next().await.unwrap_or_else(|| Err(unreachable(&PeerError::Unexpected(target))))
     }
 
-    fn stream_append<'s, S>(&'s mut self, input: S, _: RPCOption) -> BoxFuture<'s, Rpc<W, AppendResults<'s, W>>>
+    fn stream_append<'s, S>(&'s mut self, input: S, _: RPCOption) -> BoxFuture<'s, Rpc<AppendResults<'s>>>
     where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig<W>>> + Send + Unpin + 'static,
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         async move {
             if self.heartbeats_only {
@@ -269,26 +264,22 @@ impl<W: World> RaftNetworkV2<TypeConfig<W>> for PeerClient<W> {
         .boxed()
     }
 
-    async fn vote(&mut self, request: VoteRequest<TypeConfig<W>>, _: RPCOption) -> Rpc<W, VoteResponse<TypeConfig<W>>> {
-        self.request_vote(peer_request::Body::Vote(vote_to_request::<W>(&request))).await
+    async fn vote(&mut self, request: VoteRequest<TypeConfig>, _: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
+        self.request_vote(peer_request::Body::Vote(vote_to_request(&request))).await
     }
 
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<TypeConfig<W>>,
-        _: RPCOption,
-    ) -> Rpc<W, VoteResponse<TypeConfig<W>>> {
-        self.request_vote(peer_request::Body::PreVote(vote_to_request::<W>(&request))).await
+    async fn pre_vote(&mut self, request: VoteRequest<TypeConfig>, _: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
+        self.request_vote(peer_request::Body::PreVote(vote_to_request(&request))).await
     }
 
     async fn transfer_leader(
         &mut self,
-        request: TransferLeaderRequest<TypeConfig<W>>,
+        request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<W, TransferLeaderResponse<TypeConfig<W>>> {
+    ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         let refused =
             TransferLeaderError::VoteChanged { expected: *request.from_leader(), actual: *request.from_leader() };
-        let body = peer_request::Body::Transfer(transfer_to_wire::<W>(&request));
+        let body = peer_request::Body::Transfer(transfer_to_wire(&request));
         match self.request(body, option.hard_ttl()).await? {
             peer_response::Body::Transfer(answer) if answer.accepted => Ok(Ok(())),
             peer_response::Body::Transfer(answer) => {
@@ -307,26 +298,26 @@ impl<W: World> RaftNetworkV2<TypeConfig<W>> for PeerClient<W> {
     /// Sends the base. openraft's time limit is too short for that, and it would retry any error but `Unreachable` without a pause.
     async fn full_snapshot(
         &mut self,
-        vote: VoteOf<TypeConfig<W>>,
-        snapshot: SnapshotOf<TypeConfig<W>, SnapshotData>,
+        vote: VoteOf<TypeConfig>,
+        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<TypeConfig<W>>, StreamingError<TypeConfig<W>>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let PeerClient { target, partition, peers, copy_limit, checkpoints, .. } = &*self;
         let sender = SnapshotSender { target: *target, partition: *partition, peers, copy_limit, checkpoints };
-        let last = snapshot.meta.last_log_id.as_ref().map(from_log_id::<W>).unwrap_or_default();
-        match W::select2(pin!(cancel), sender.send(from_vote::<W>(&vote), last).boxed()).await {
+        let last = snapshot.meta.last_log_id.as_ref().map(from_log_id).unwrap_or_default();
+        match world::select2(pin!(cancel), sender.send(from_vote(&vote), last).boxed()).await {
             Select2::First(closed) => Err(closed.into()),
-            Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(to_vote::<W>(vote))),
+            Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(to_vote(vote))),
             Select2::Second(Err(why)) => Err(StreamingError::Unreachable(Unreachable::new(&AnyError::error(why)))),
         }
     }
 }
 
 /// Sends the appends of `input` and returns the stream of their answers.
-fn pump<W: World, S>(client: &PeerClient<W>, input: S, appends: AppendStream) -> AppendResults<'_, W>
+fn pump<S>(client: &PeerClient, input: S, appends: AppendStream) -> AppendResults<'_>
 where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig<W>>> + Send + Unpin + 'static,
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
     let floor_raised = client.floor.raised.notified().boxed();
     let pump = Pump {
@@ -347,8 +338,8 @@ where
 }
 
 /// Sends the appends of one replication stream and receives its answers, in one task.
-struct Pump<'c, W: World, S> {
-    client: &'c PeerClient<W>,
+struct Pump<'c, S> {
+    client: &'c PeerClient,
     input: Option<S>,
     appends: AppendStream,
     /// An append that waits for the limit on copies.
@@ -360,12 +351,12 @@ struct Pump<'c, W: World, S> {
     failed: bool,
 }
 
-impl<W: World, S> Pump<'_, W, S>
+impl<S> Pump<'_, S>
 where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig<W>>> + Unpin,
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
     /// Returns the next answer. Meanwhile it sends the appends that openraft provides, up to the limits of the window.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Rpc<W, AppendResult<TypeConfig<W>>>>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Rpc<AppendResult<TypeConfig>>>> {
         if self.failed {
             return Poll::Ready(None);
         }
@@ -410,7 +401,7 @@ where
     }
 
     /// Sends one append, if there is one and room for it. Returns whether anything has changed.
-    fn poll_send(&mut self, cx: &mut Context<'_>) -> Rpc<W, bool> {
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Rpc<bool> {
         if self.window.is_full() || self.appends.poll_room(cx).is_pending() {
             return Ok(false);
         }
@@ -425,12 +416,12 @@ where
         let Some(input) = &mut self.input else { return Ok(false) };
         match input.poll_next_unpin(cx) {
             Poll::Ready(Some(request)) => {
-                let append = append_to_wire::<W>(self.appends.id(), &request);
+                let append = append_to_wire(self.appends.id(), &request);
                 // The entries may have been purged while they were read.
                 check_consecutive(&append).map_err(|_| self.client.too_far_behind())?;
                 self.unacked.get_or_insert(append.prev.map_or(0, |prev| prev.index + 1));
                 let Some(pause) = self.client.pause_before(&append) else { return self.send(append) };
-                self.delayed = Some((W::sleep(pause).boxed(), append));
+                self.delayed = Some((world::sleep(pause).boxed(), append));
                 Ok(true)
             }
             Poll::Ready(None) => {
@@ -442,7 +433,7 @@ where
     }
 
     /// Sends an append. Returns whether the connection has taken it.
-    fn send(&mut self, mut append: pb::AppendBatch) -> Rpc<W, bool> {
+    fn send(&mut self, mut append: pb::AppendBatch) -> Rpc<bool> {
         // Not before the input is polled, because openraft waits between its attempts inside the input.
         self.client.check_silent()?;
         // openraft waits for the first answer of a stream. After it, an append without entries is only news for the follower.

@@ -4,7 +4,7 @@ use crate::{
     id::{LogId, NodeId, PartitionId, Vote},
     partition::{Checkpoints, CopyLimit},
     peer::{PeerError, Peers},
-    world::World,
+    world,
 };
 use corduroy_proto::v1::{self as pb, peer_request, peer_response};
 use std::time::Duration;
@@ -15,15 +15,15 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Sends snapshots of one partition to one peer.
-pub(super) struct SnapshotSender<'a, W: World> {
+pub(super) struct SnapshotSender<'a> {
     pub target: NodeId,
     pub partition: PartitionId,
-    pub peers: &'a Peers<W>,
-    pub copy_limit: &'a CopyLimit<W>,
-    pub checkpoints: &'a Checkpoints<W>,
+    pub peers: &'a Peers,
+    pub copy_limit: &'a CopyLimit,
+    pub checkpoints: &'a Checkpoints,
 }
 
-impl<W: World> SnapshotSender<'_, W> {
+impl SnapshotSender<'_> {
     /// Sends the base that ends with `last`. Returns the receiver's vote, or why the transfer failed.
     pub(super) async fn send(&self, vote: Vote, last: LogId) -> Result<Vote, String> {
         let vote = Some(vote_to_wire(vote));
@@ -37,7 +37,7 @@ impl<W: World> SnapshotSender<'_, W> {
             Err(error) => Err(error.to_string()),
         };
         if sent.is_err() {
-            W::sleep(RETRY_PAUSE).await;
+            world::sleep(RETRY_PAUSE).await;
         }
         sent
     }
@@ -48,8 +48,8 @@ impl<W: World> SnapshotSender<'_, W> {
         let base = self.checkpoints.read_base(self.partition, index).await.map_err(|error| error.to_string())?;
         let mut offset = 0;
         while offset < base.len() {
-            let chunk = base.read_chunk::<W>(offset).await.map_err(|error| error.to_string())?;
-            W::sleep(self.copy_limit.take(chunk.data.len())).await;
+            let chunk = base.read_chunk(offset).await.map_err(|error| error.to_string())?;
+            world::sleep(self.copy_limit.take(chunk.data.len())).await;
             let chunk = pb::SnapshotChunk { vote: first.vote, ..chunk };
             offset += chunk.data.len() as u64;
             if let Some(vote) = self.request(chunk).await.map_err(|error| error.to_string())? {

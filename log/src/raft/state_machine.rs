@@ -11,7 +11,6 @@ use crate::{
     partition::{AppliedState, Checkpoints, ReceivedSnapshot},
     raft::log_id_from_wire,
     vitals::VoterSets,
-    world::World,
 };
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt as _};
@@ -23,19 +22,19 @@ use openraft::{
 use std::{io, ops::Range, sync::Arc, task::Poll};
 
 /// Applies the entries of one partition. The state itself is in [`AppliedState`], which readers share.
-pub(crate) struct StateMachine<W: World> {
+pub(crate) struct StateMachine {
     applied: Arc<AppliedState>,
-    log: LogStore<W>,
-    checkpoints: Checkpoints<W>,
+    log: LogStore,
+    checkpoints: Checkpoints,
 }
 
 /// The content of a snapshot. `None` stands for this replica's base, which is read only while it is sent: any error of the state machine
 /// would stop the group.
 pub(crate) type SnapshotData = Option<Box<ReceivedSnapshot>>;
-type RaftSnapshot<W> = SnapshotOf<TypeConfig<W>, SnapshotData>;
+type RaftSnapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
-impl<W: World> StateMachine<W> {
-    pub(crate) fn new(applied: Arc<AppliedState>, log: LogStore<W>, checkpoints: Checkpoints<W>) -> Self {
+impl StateMachine {
+    pub(crate) fn new(applied: Arc<AppliedState>, log: LogStore, checkpoints: Checkpoints) -> Self {
         StateMachine { applied, log, checkpoints }
     }
 
@@ -63,7 +62,7 @@ impl<W: World> StateMachine<W> {
     pub(crate) async fn check_tail(&self) -> io::Result<VoterSets> {
         let applied = self.applied.membership().map(|(_, encoded)| decode_membership(&encoded));
         let mut last = applied.transpose().map_err(invalid)?;
-        let note = |entry: EntryOf<TypeConfig<W>>| {
+        let note = |entry: EntryOf<TypeConfig>| {
             if let EntryPayload::Membership(membership) = entry.payload {
                 last = Some(membership);
             }
@@ -73,7 +72,7 @@ impl<W: World> StateMachine<W> {
     }
 
     /// Passes all entries of a range to `take`. It is an error if one is missing.
-    async fn read(&self, range: Range<u64>, mut take: impl FnMut(EntryOf<TypeConfig<W>>)) -> io::Result<()> {
+    async fn read(&self, range: Range<u64>, mut take: impl FnMut(EntryOf<TypeConfig>)) -> io::Result<()> {
         let mut next = range.start;
         while next < range.end {
             let entries = self.log.read_repaired(next..range.end, READ_BYTES).await?;
@@ -89,8 +88,8 @@ impl<W: World> StateMachine<W> {
         Ok(())
     }
 
-    pub(super) fn apply_entry(&self, entry: EntryOf<TypeConfig<W>>) -> ApplyResult {
-        let id = from_log_id::<W>(&entry.log_id);
+    pub(super) fn apply_entry(&self, entry: EntryOf<TypeConfig>) -> ApplyResult {
+        let id = from_log_id(&entry.log_id);
         match entry.payload {
             EntryPayload::Blank => self.applied.apply_empty(id, 0),
             EntryPayload::Membership(membership) => self.applied.change_membership(id, encode_membership(&membership)),
@@ -113,23 +112,23 @@ pub(crate) async fn yield_now() {
 }
 
 /// Decodes a membership for openraft.
-fn membership<W: World>(stored: Option<(LogId, Bytes)>) -> io::Result<StoredMembershipOf<TypeConfig<W>>> {
+fn membership(stored: Option<(LogId, Bytes)>) -> io::Result<StoredMembershipOf<TypeConfig>> {
     let Some((id, encoded)) = stored else { return Ok(StoredMembership::default()) };
-    Ok(StoredMembership::new(Some(to_log_id::<W>(id)), decode_membership(&encoded).map_err(invalid)?))
+    Ok(StoredMembership::new(Some(to_log_id(id)), decode_membership(&encoded).map_err(invalid)?))
 }
 
 /// Converts a received snapshot for openraft.
-pub(crate) fn to_snapshot<W: World>(received: ReceivedSnapshot) -> io::Result<RaftSnapshot<W>> {
+pub(crate) fn to_snapshot(received: ReceivedSnapshot) -> io::Result<RaftSnapshot> {
     let state = &received.state;
     let stored = state.membership_id.as_ref().map(|id| (log_id_from_wire(id), state.membership.clone()));
-    let last_log_id = state.last.as_ref().map(|id| to_log_id::<W>(log_id_from_wire(id)));
-    let meta = SnapshotMeta { last_log_id, last_membership: membership::<W>(stored)? };
+    let last_log_id = state.last.as_ref().map(|id| to_log_id(log_id_from_wire(id)));
+    let meta = SnapshotMeta { last_log_id, last_membership: membership(stored)? };
     Ok(Snapshot { meta, snapshot: Some(Box::new(received)) })
 }
 
 /// This replica's base as a snapshot. Only a receiver needs the members, and finds them in the content.
-fn base_snapshot<W: World>(last: Option<LogId>) -> RaftSnapshot<W> {
-    let meta = SnapshotMeta { last_log_id: last.map(to_log_id::<W>), last_membership: StoredMembership::default() };
+fn base_snapshot(last: Option<LogId>) -> RaftSnapshot {
+    let meta = SnapshotMeta { last_log_id: last.map(to_log_id), last_membership: StoredMembership::default() };
     Snapshot { meta, snapshot: None }
 }
 
@@ -137,27 +136,27 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-impl<W: World> RaftStateMachine<TypeConfig<W>> for StateMachine<W> {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(
         &mut self,
-    ) -> Result<(Option<LogIdOf<TypeConfig<W>>>, StoredMembershipOf<TypeConfig<W>>), io::Error> {
-        Ok((self.applied.last().map(to_log_id::<W>), membership::<W>(self.applied.membership())?))
+    ) -> Result<(Option<LogIdOf<TypeConfig>>, StoredMembershipOf<TypeConfig>), io::Error> {
+        Ok((self.applied.last().map(to_log_id), membership(self.applied.membership())?))
     }
 
     /// The entries have only their ids: see `LogStore::entries_stream`.
     async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
-        S: Stream<Item = Result<EntryResponder<TypeConfig<W>>, io::Error>> + Unpin + Send,
+        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
     {
         let entries: Vec<_> = entries.map_ok(|(entry, responder)| (entry.log_id, responder)).try_collect().await?;
         let first = entries.first().map_or(0, |(id, _)| id.index());
         let range = first..first + entries.len() as u64;
 
         let mut entries = entries.into_iter();
-        let apply = |entry: EntryOf<TypeConfig<W>>| {
+        let apply = |entry: EntryOf<TypeConfig>| {
             let (id, responder) = entries.next().expect("the range has an index for each entry");
             assert_eq!(entry.log_id, id, "a committed entry was replaced");
             let result = self.apply_entry(entry);
@@ -176,27 +175,23 @@ impl<W: World> RaftStateMachine<TypeConfig<W>> for StateMachine<W> {
         SnapshotBuilder(self.base())
     }
 
-    async fn install_snapshot(
-        &mut self,
-        _: &SnapshotMetaOf<TypeConfig<W>>,
-        data: SnapshotData,
-    ) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<TypeConfig>, data: SnapshotData) -> Result<(), io::Error> {
         let received = data.ok_or_else(|| invalid("a replica cannot install its own base"))?;
         self.checkpoints.install(self.log.wal(), &self.applied, *received).await
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot<W>>, io::Error> {
-        Ok(self.base().map(|last| base_snapshot::<W>(Some(last))))
+    async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, io::Error> {
+        Ok(self.base().map(|last| base_snapshot(Some(last))))
     }
 }
 
 /// Tells openraft of a new base, which ends with this entry. It is on disk already.
 pub(crate) struct SnapshotBuilder(Option<LogId>);
 
-impl<W: World> RaftSnapshotBuilder<TypeConfig<W>> for SnapshotBuilder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
-    async fn build_snapshot(&mut self) -> Result<RaftSnapshot<W>, io::Error> {
-        Ok(base_snapshot::<W>(self.0))
+    async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
+        Ok(base_snapshot(self.0))
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     id::{ClusterId, PartitionId},
     partition::{AppliedState, Checkpoints, FoldOptions, Owner, ReceivedSnapshot},
     wal::{Wal, WalOptions},
-    world::{Env, real::RealWorld},
+    world::Env,
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
@@ -22,15 +22,13 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-type Config = TypeConfig<RealWorld>;
+type Config = TypeConfig;
 
 /// One of two partitions on a WAL, in a temporary directory.
 struct Store;
 
-impl StoreBuilder<Config, LogStore<RealWorld>, SuiteMachine, (tempfile::TempDir, Wal<RealWorld>)> for Store {
-    async fn build(
-        &self,
-    ) -> Result<((tempfile::TempDir, Wal<RealWorld>), LogStore<RealWorld>, SuiteMachine), StorageError<Config>> {
+impl StoreBuilder<Config, LogStore, SuiteMachine, (tempfile::TempDir, Wal)> for Store {
+    async fn build(&self) -> Result<((tempfile::TempDir, Wal), LogStore, SuiteMachine), StorageError<Config>> {
         let dir = tempfile::tempdir().unwrap();
         let options = WalOptions {
             dir: dir.path().into(),
@@ -64,16 +62,16 @@ type SuiteSnapshot = SnapshotOf<Config, pb::PartitionSnapshot>;
 /// The suite expects a new snapshot to have all applied entries, but ours is the base. So this makes such snapshots, in
 /// memory. It also applies entries that are not in the log. Everything else is done by the real state machine.
 struct SuiteMachine {
-    inner: StateMachine<RealWorld>,
+    inner: StateMachine,
     applied: Arc<AppliedState>,
-    checkpoints: Checkpoints<RealWorld>,
+    checkpoints: Checkpoints,
     current: Arc<Mutex<Option<pb::PartitionSnapshot>>>,
 }
 
 struct SuiteBuilder(pb::PartitionSnapshot);
 
 fn suite_snapshot(state: pb::PartitionSnapshot) -> io::Result<SuiteSnapshot> {
-    let meta = to_snapshot::<RealWorld>(ReceivedSnapshot { state: state.clone(), table: None, archive: None })?.meta;
+    let meta = to_snapshot(ReceivedSnapshot { state: state.clone(), table: None, archive: None })?.meta;
     Ok(Snapshot { meta, snapshot: state })
 }
 

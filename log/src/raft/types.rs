@@ -1,10 +1,10 @@
-//! The types with which openraft is instantiated, generic over the [`World`].
+//! The types with which openraft is instantiated.
 use super::state_machine::StateMachine;
 use crate::{
     batch::Batch,
     id::{NodeId, Offset, Term},
     partition::fold::Verdict,
-    world::World,
+    world::Tasks,
 };
 use corduroy_proto::Timestamp;
 use openraft::{
@@ -16,13 +16,12 @@ use openraft::{
     type_config::alias::WatchReceiverOf,
     vote::RaftLeaderId,
 };
-use std::marker::PhantomData;
 
 /// openraft's type configuration. Nodes have no addresses here: those are in the cluster map.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct TypeConfig<W>(PhantomData<W>);
+pub(crate) struct TypeConfig;
 
-impl<W: World> RaftTypeConfig for TypeConfig<W> {
+impl RaftTypeConfig for TypeConfig {
     type D = Batch;
     type R = ApplyResult;
     type NodeId = NodeId;
@@ -34,7 +33,7 @@ impl<W: World> RaftTypeConfig for TypeConfig<W> {
     type MembershipEdit = ChangeMembers<NodeId, EmptyNode>;
     type Payload = EntryPayload<Batch, Self::Membership>;
     type Entry = Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = W::Tasks;
+    type AsyncRuntime = Tasks;
     type Responder<T>
         = ProgressResponder<Self, T>
     where
@@ -59,6 +58,6 @@ pub(crate) struct ApplyResult {
     pub verdict: Verdict,
 }
 
-pub(crate) type Raft<W> = openraft::Raft<TypeConfig<W>, StateMachine<W>>;
-pub(crate) type Metrics<W> = WatchReceiverOf<TypeConfig<W>, RaftMetrics<TypeConfig<W>>>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub(crate) type Metrics = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
 pub(crate) type RaftConfig = openraft::Config;

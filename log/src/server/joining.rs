@@ -3,12 +3,11 @@ use super::ServerContext;
 use crate::{
     peer::{PeerDirectory, handshake::check_protocol, refused},
     refusals::ConnectionEvent,
-    world::World,
 };
 use corduroy_proto::v1::{JoinRequest, Joined, NodeRegistered, Refusal, Refused, peer_message::Body};
 
 /// The answer of this member to a node that wants to join.
-pub(super) async fn answer_join<W: World>(serving: &ServerContext<W>, request: JoinRequest) -> Body {
+pub(super) async fn answer_join(serving: &ServerContext, request: JoinRequest) -> Body {
     match admit(serving, request).await {
         Ok(joined) => Body::Joined(joined),
         Err(refused) => {
@@ -19,7 +18,7 @@ pub(super) async fn answer_join<W: World>(serving: &ServerContext<W>, request: J
     }
 }
 
-async fn admit<W: World>(serving: &ServerContext<W>, request: JoinRequest) -> Result<Joined, Refused> {
+async fn admit(serving: &ServerContext, request: JoinRequest) -> Result<Joined, Refused> {
     let newcomer = check(&serving.directory, request)?;
     let starting = || refused(Refusal::Unavailable, "the member that was asked is starting".into());
     let controller = serving.controller.get().ok_or_else(starting)?;
@@ -31,7 +30,7 @@ async fn admit<W: World>(serving: &ServerContext<W>, request: JoinRequest) -> Re
 }
 
 /// Checks what does not depend on the cluster map, and returns the node.
-fn check<W: World>(directory: &PeerDirectory<W>, request: JoinRequest) -> Result<NodeRegistered, Refused> {
+fn check(directory: &PeerDirectory, request: JoinRequest) -> Result<NodeRegistered, Refused> {
     let JoinRequest { protocol, protocol_max, cluster_id, node } = request;
     check_protocol("the new node", protocol, protocol_max)?;
     if cluster_id[..] != directory.cluster().0 {

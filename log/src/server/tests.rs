@@ -9,8 +9,8 @@ use crate::{
     id::ClusterId,
     limits::Limits,
     peer::{PROTOCOL, PROTOCOL_MAX, connect},
-    refusals::WARNING_INTERVAL,
-    testing::{Sim, SimWorld},
+    refusals::{ConnectionAudit, WARNING_INTERVAL},
+    testing::Sim,
     timing::DiskTimeouts,
     wal::{Identity, Wal, WalOptions},
     world::{Net as _, Purpose},
@@ -35,11 +35,11 @@ fn members(nodes: &[NodeId], map: &Arc<ClusterMap>) -> Arc<Members> {
 }
 
 /// A node that has received no entries.
-fn node(sim: &Sim) -> Arc<ServerContext<SimWorld>> {
+fn node(sim: &Sim) -> Arc<ServerContext> {
     let disk = sim.env(1).disk;
     let dir = Path::new("/data");
     let cluster = CLUSTER;
-    let (identity, _lock) = Identity::open(&disk, dir, cluster, 1, [7; 16]).unwrap();
+    let (identity, _lock) = Identity::open(&*disk, dir, cluster, 1, [7; 16]).unwrap();
     let options = WalOptions {
         dir: dir.into(),
         cluster,
@@ -79,7 +79,7 @@ fn node(sim: &Sim) -> Arc<ServerContext<SimWorld>> {
 }
 
 /// The answer to the first message of a connection.
-async fn answer_to(serving: &Arc<ServerContext<SimWorld>>, first: Body, peer: Option<NodeId>) -> Body {
+async fn answer_to(serving: &Arc<ServerContext>, first: Body, peer: Option<NodeId>) -> Body {
     let (outgoing, mut answers) = mpsc::channel(1);
     let incoming = stream::iter([Ok(handshake_packet(first))]).boxed();
     serve(Connection { outgoing, incoming, peer }, serving.clone()).await;
@@ -87,14 +87,14 @@ async fn answer_to(serving: &Arc<ServerContext<SimWorld>>, first: Body, peer: Op
 }
 
 /// A hello of node 2 to node 1.
-fn hello(serving: &ServerContext<SimWorld>, incarnation: u8) -> Body {
+fn hello(serving: &ServerContext, incarnation: u8) -> Body {
     let incarnation = vec![incarnation; 16].into();
     let handshake = pb::Handshake { node: 2, incarnation, run: 71, ..serving.directory.handshake() };
     Body::Hello(pb::Hello { handshake: Some(handshake), to: 1, address: String::new() })
 }
 
 /// A stream whose appends go to `received`, and are never answered.
-fn stream_to(received: mpsc::UnboundedSender<ReceivedAppend<SimWorld>>) -> ReplicationStream<SimWorld> {
+fn stream_to(received: mpsc::UnboundedSender<ReceivedAppend>) -> ReplicationStream {
     let handle = Box::new(move |append| {
         received.send(append).ok();
         future::pending().boxed()
@@ -106,17 +106,17 @@ fn stream_to(received: mpsc::UnboundedSender<ReceivedAppend<SimWorld>>) -> Repli
 
 /// A connection with one open stream.
 struct TestConnection {
-    caller: Caller<SimWorld>,
+    caller: Caller,
     /// What Raft would receive.
-    received: mpsc::UnboundedReceiver<ReceivedAppend<SimWorld>>,
+    received: mpsc::UnboundedReceiver<ReceivedAppend>,
     answers: mpsc::Receiver<Packet>,
 }
 
 impl TestConnection {
-    fn new(serving: &Arc<ServerContext<SimWorld>>) -> Self {
+    fn new(serving: &Arc<ServerContext>) -> Self {
         let (outgoing, answers) = mpsc::channel(16);
         let feeder = FeedServer::new(serving.hosted.clone(), serving.directory.clone(), outgoing.clone());
-        let outbox = Outbox::start::<SimWorld>(outgoing, serving.directory.clone());
+        let outbox = Outbox::start(outgoing, serving.directory.clone());
         let (appends, received) = mpsc::unbounded_channel();
         let streams = BTreeMap::from([(STREAM, stream_to(appends))]);
         let responder = Responder { outbox };
@@ -185,7 +185,7 @@ fn hello_that_names_another_node_than_the_proven_one_is_refused() {
 fn caller_sends_nothing_to_another_node_than_the_dialled_one() {
     let sim = Sim::seed(4);
     sim.run(async {
-        let mut listener = sim.env(2).net.listen("two").await.unwrap();
+        let mut listener = sim.env(2).net.listen("two", ConnectionAudit::default()).await.unwrap();
         let node = node(&sim);
         let to = NodeAddress::new(3, "two");
         let error = connect(node.peers.router(), &node.directory, &to, Purpose::Bulk).await.unwrap_err();

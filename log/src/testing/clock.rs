@@ -1,11 +1,8 @@
 //! A node's clocks: an oscillator that may run faster or slower than virtual time, and a wall clock that follows it.
 use super::{executor, lock, tasks::Current};
-use crate::world::Clock;
+use crate::world::{Clock, Instant};
 use corduroy_proto::Timestamp;
-use openraft_rt::instant::Instant;
 use std::{
-    fmt,
-    ops::{Add, AddAssign, Sub, SubAssign},
     sync::{
         Arc, Mutex,
         atomic::{AtomicI64, AtomicU64, Ordering},
@@ -20,7 +17,7 @@ const USUAL_RATE: u64 = 1000;
 
 /// A node's clocks. They belong to the machine and keep running across restarts.
 #[derive(Clone, Debug, Default)]
-pub struct SimClock {
+pub(super) struct SimClock {
     offset_micros: Arc<AtomicI64>,
     oscillator: Arc<Mutex<Oscillator>>,
     misread: Arc<MisreadCounts>,
@@ -92,9 +89,9 @@ impl SimClock {
     }
 
     /// Virtual time until the clock reaches `local` at its current rate.
-    fn until(&self, local: SimTime) -> Duration {
+    fn until(&self, local: Instant) -> Duration {
         let oscillator = *lock(&self.oscillator);
-        let missing = u128::from(local.0.saturating_sub(oscillator.local_at(virtual_nanos()))) * 1000;
+        let missing = u128::from(local.as_nanos().saturating_sub(oscillator.local_at(virtual_nanos()))) * 1000;
         Duration::from_nanos(u64::try_from(missing.div_ceil(u128::from(oscillator.rate))).unwrap_or(u64::MAX / 2))
     }
 }
@@ -113,76 +110,15 @@ fn virtual_nanos() -> u64 {
     executor::elapsed().as_nanos() as u64
 }
 
-/// An instant of the current node's monotonic clock. In code of the test itself: of virtual time.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SimTime(u64);
-
-impl SimTime {
-    /// Virtual time until the current node's clock reaches this instant.
-    pub(super) fn until_then(self) -> Duration {
-        match Current::clock() {
-            Some(clock) => clock.until(self),
-            None => Duration::from_nanos(self.0.saturating_sub(virtual_nanos())),
-        }
-    }
+/// Reads the monotonic clock of the current node. In code of the test itself, that is virtual time.
+pub(super) fn now() -> Instant {
+    Instant::from_nanos(Current::clock().map_or_else(virtual_nanos, |clock| clock.local_nanos()))
 }
 
-impl Instant for SimTime {
-    fn now() -> Self {
-        SimTime(Current::clock().map_or_else(virtual_nanos, |clock| clock.local_nanos()))
-    }
-
-    fn checked_add(&self, duration: Duration) -> Option<Self> {
-        self.0.checked_add(duration.as_nanos().try_into().ok()?).map(SimTime)
-    }
-
-    fn checked_sub(&self, duration: Duration) -> Option<Self> {
-        self.0.checked_sub(duration.as_nanos().try_into().ok()?).map(SimTime)
-    }
-}
-
-impl fmt::Debug for SimTime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.6}s", Duration::from_nanos(self.0).as_secs_f64())
-    }
-}
-
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
-}
-
-impl Add<Duration> for SimTime {
-    type Output = Self;
-
-    fn add(self, duration: Duration) -> Self {
-        SimTime(self.0.saturating_add(nanos(duration)))
-    }
-}
-
-impl AddAssign<Duration> for SimTime {
-    fn add_assign(&mut self, duration: Duration) {
-        *self = *self + duration;
-    }
-}
-
-impl Sub<Duration> for SimTime {
-    type Output = Self;
-
-    fn sub(self, duration: Duration) -> Self {
-        SimTime(self.0.saturating_sub(nanos(duration)))
-    }
-}
-
-impl SubAssign<Duration> for SimTime {
-    fn sub_assign(&mut self, duration: Duration) {
-        *self = *self - duration;
-    }
-}
-
-impl Sub<SimTime> for SimTime {
-    type Output = Duration;
-
-    fn sub(self, earlier: SimTime) -> Duration {
-        Duration::from_nanos(self.0.saturating_sub(earlier.0))
+/// Virtual time until that clock reaches `instant`.
+pub(super) fn time_until(instant: Instant) -> Duration {
+    match Current::clock() {
+        Some(clock) => clock.until(instant),
+        None => instant - Instant::from_nanos(virtual_nanos()),
     }
 }

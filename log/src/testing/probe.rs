@@ -1,5 +1,4 @@
 //! Access to the internal state of a replica, for checks that no client could make.
-use super::SimWorld;
 use crate::{
     batch::CommandBatch,
     error::LogError,
@@ -13,7 +12,7 @@ use std::fmt;
 
 /// Reads the consensus state of one replica, without side effects and without waiting.
 pub struct Probe {
-    partition: Partition<SimWorld>,
+    partition: Partition,
 }
 
 impl fmt::Debug for Probe {
@@ -37,7 +36,7 @@ pub struct ReplicaStatus {
 
 impl Probe {
     /// A probe of a hosted partition.
-    pub fn new(partition: Partition<SimWorld>) -> Self {
+    pub fn new(partition: Partition) -> Self {
         Probe { partition }
     }
 
@@ -58,7 +57,7 @@ impl Probe {
         ReplicaStatus {
             leader_term: (metrics.state == ServerState::Leader).then_some(metrics.current_term),
             term: metrics.current_term,
-            committed: metrics.local_committed.as_ref().map(from_log_id::<SimWorld>),
+            committed: metrics.local_committed.as_ref().map(from_log_id),
             stopped: metrics.running_state.is_err(),
         }
     }

@@ -2,7 +2,6 @@
 use super::lock;
 use crate::world::Rng;
 use std::{
-    convert::Infallible,
     ops::RangeInclusive,
     sync::{Arc, Mutex},
     time::Duration,
@@ -43,7 +42,7 @@ impl Stream {
 
 /// The randomness of one run of a node. Depends on the seed, the node id and the number of its starts.
 #[derive(Clone, Debug)]
-pub struct SimRng(Arc<Mutex<Stream>>);
+pub(super) struct SimRng(Arc<Mutex<Stream>>);
 
 impl SimRng {
     pub(super) fn new(stream: Stream) -> Self {
@@ -54,23 +53,5 @@ impl SimRng {
 impl Rng for SimRng {
     fn next_u64(&self) -> u64 {
         lock(&self.0).next_u64()
-    }
-}
-
-/// For openraft, which draws its election timeouts with it.
-impl rand_core::TryRng for SimRng {
-    type Error = Infallible;
-
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
-        Ok(Rng::next_u64(self) as u32)
-    }
-
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
-        Ok(Rng::next_u64(self))
-    }
-
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
-        bytes.fill_with(|| Rng::next_u64(self) as u8);
-        Ok(())
     }
 }

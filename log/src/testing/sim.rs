@@ -1,10 +1,17 @@
 //! [`Sim`]: how a test controls a simulation.
 use super::{
-    SimDisk, SimLink, SimTasks, SimWorld, TaskHandle, lock,
+    SimLink,
+    disk::SimDisk,
+    lock,
     tasks::{self, Current},
     universe::{Death, Life, Universe},
 };
-use crate::{halt::Halt, id::NodeId, world::Env};
+use crate::world::{Disk, TaskHandle};
+use crate::{
+    halt::Halt,
+    id::NodeId,
+    world::{self, Env},
+};
 use openraft_rt::AsyncRuntime as _;
 use std::{
     fmt,
@@ -108,7 +115,7 @@ impl Sim {
     /// # Panics
     /// When the node is dead: [`Sim::restart`] it.
     #[track_caller]
-    pub fn env(&self, node: NodeId) -> Env<SimWorld> {
+    pub fn env(&self, node: NodeId) -> Env {
         assert!(self.is_alive(node), "node {node} is dead; call Sim::restart first");
         self.universe().env(node)
     }
@@ -162,10 +169,14 @@ impl Sim {
 
     /// A copy of the node's disk with only its durable content: the worst result of a power cut. Changes to the copy do
     /// not affect the node.
-    pub fn durable_disk(&self, node: NodeId) -> SimDisk {
+    pub fn durable_disk(&self, node: NodeId) -> Arc<dyn Disk> {
         let universe = self.universe();
         let storage = lock(&universe.storage(node)).durable(universe.stream("durable"));
-        SimDisk::new(universe.clone(), Life::begin(node, 0, universe.clock(node)), Arc::new(Mutex::new(storage)))
+        Arc::new(SimDisk::new(
+            universe.clone(),
+            Life::begin(node, 0, universe.clock(node)),
+            Arc::new(Mutex::new(storage)),
+        ))
     }
 
     /// Number of operations of the node's disk since the simulation began, across restarts.
@@ -174,7 +185,7 @@ impl Sim {
     }
 
     /// Restarts the node on the same disk, killing it first if it runs, and returns its new environment.
-    pub fn restart(&self, node: NodeId) -> Env<SimWorld> {
+    pub fn restart(&self, node: NodeId) -> Env {
         self.universe().restart(node);
         self.universe().env(node)
     }
@@ -331,7 +342,7 @@ impl Sim {
 
     /// Waits for a duration of virtual time.
     pub async fn sleep(&self, duration: Duration) {
-        SimTasks::sleep(duration).await;
+        world::sleep(duration).await;
     }
 
     /// Virtual time since the run began.

@@ -1,7 +1,8 @@
 //! A cluster of simulated nodes, for tests of code that uses the log.
 mod backup;
 
-use super::{Sim, SimTasks, SimWorld, TaskError, TaskHandle, lock};
+use super::{Sim, lock};
+use crate::world::{TaskError, TaskHandle};
 use crate::{
     address::NodeAddress,
     config::{Config, JoinedNode},
@@ -10,6 +11,7 @@ use crate::{
     join::{JoinError, JoinRequest, join},
     log::Log,
     topic::Topic,
+    world,
 };
 use corduroy_proto::{Ack, NewRecord, NewTopic};
 use openraft_rt::AsyncRuntime as _;
@@ -77,7 +79,7 @@ struct Inner {
     addresses: Vec<NodeAddress>,
     adjust: Adjustment,
     /// By machine.
-    logs: Mutex<BTreeMap<NodeId, Log<SimWorld>>>,
+    logs: Mutex<BTreeMap<NodeId, Log>>,
     /// The nodes that have joined the running cluster, by machine.
     joined: Mutex<BTreeMap<NodeId, JoinedNode>>,
 }
@@ -153,7 +155,7 @@ impl SimCluster {
 
     /// Starts a node on its existing disk, killing it first if it runs. Returns when its log is open; the node may not
     /// be ready yet: see [`SimCluster::ready`].
-    pub async fn restart(&self, node: NodeId) -> Result<Log<SimWorld>, StartError> {
+    pub async fn restart(&self, node: NodeId) -> Result<Log, StartError> {
         let sim = self.sim();
         let started = lock(&self.inner.logs).remove(&node).is_some();
         let env = if started || !sim.is_alive(node) { sim.restart(node) } else { sim.env(node) };
@@ -162,7 +164,7 @@ impl SimCluster {
             Some(joined) => self.joined_config(node, joined),
             None => self.adjusted(Config::new(DIR, CLUSTER, node, self.inner.addresses.clone())),
         };
-        env.net.set_identity(config.node);
+        sim.universe().life(node).set_identity(config.node);
         let opened = sim.spawn_on(node, Log::open(config, env)).await;
         let log = opened.map_err(|_| StartError::Died)??;
         lock(&self.inner.logs).insert(node, log.clone());
@@ -190,7 +192,7 @@ impl SimCluster {
         let contacts = self.running().into_iter().filter(|other| *other != machine).map(address).collect();
         self.forget(machine);
         let env = self.sim().restart(machine);
-        env.net.set_identity(0);
+        self.sim().universe().life(machine).set_identity(0);
         let unknown = JoinedNode { id: 0, incarnation: [0; 16], nodes: Vec::new() };
         let Config { dir, cluster, mut nodes, listen, zone, services, .. } = self.joined_config(machine, unknown);
         let address = nodes.remove(0);
@@ -248,7 +250,7 @@ impl SimCluster {
     }
 
     /// The log of a running node. `None` if it was not started, was killed, or has halted ([`Sim::halted`] says why).
-    pub fn log(&self, node: NodeId) -> Option<Log<SimWorld>> {
+    pub fn log(&self, node: NodeId) -> Option<Log> {
         if !self.sim().is_alive(node) {
             return None;
         }
@@ -313,7 +315,7 @@ impl SimCluster {
 
     /// Runs a task with the log of a node, on that node. Resolves to [`TaskError::Cancelled`] if the node dies or does
     /// not run.
-    pub fn on<T, F>(&self, node: NodeId, work: impl FnOnce(Log<SimWorld>) -> F) -> TaskHandle<T>
+    pub fn on<T, F>(&self, node: NodeId, work: impl FnOnce(Log) -> F) -> TaskHandle<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
@@ -328,7 +330,7 @@ impl SimCluster {
     pub async fn create_topic(&self, new: NewTopic) -> Result<Topic, LogError> {
         let stopped = || LogError::Unavailable("no node runs".into());
         let node = self.running().first().copied().ok_or_else(stopped)?;
-        let created = self.on(node, async |log: Log<SimWorld>| log.create_topic(new).await).await;
+        let created = self.on(node, async |log: Log| log.create_topic(new).await).await;
         let topic = created.unwrap_or_else(|_| Err(died(node)))?;
         for partition in 0..topic.partitions.len() as u32 {
             self.await_leader(&topic.name, partition).await;
@@ -345,12 +347,12 @@ impl SimCluster {
             let name = topic.to_owned();
             let records = records.clone();
             let appended =
-                self.on(leader, async move |log: Log<SimWorld>| log.partition(&name, partition)?.append(records).await);
+                self.on(leader, async move |log: Log| log.partition(&name, partition)?.append(records).await);
             match appended.await {
                 Ok(Err(LogError::NotLeader { .. } | LogError::Busy { .. } | LogError::Unavailable(_)))
                     if self.sim().elapsed() < deadline =>
                 {
-                    SimTasks::sleep(POLL_INTERVAL).await;
+                    world::sleep(POLL_INTERVAL).await;
                 }
                 Ok(outcome) => return outcome,
                 Err(TaskError::Cancelled) => return Err(died(leader)),

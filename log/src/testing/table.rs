@@ -1,6 +1,7 @@
 //! Tables in memory, for tests of state machines.
 use crate::{Table, world::DiskFile};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::{io, sync::Mutex};
 
 /// Builds a table from rows, as a checkpoint would write it.
@@ -8,7 +9,7 @@ use std::{io, sync::Mutex};
 /// # Panics
 /// When the rows are not in ascending order of their keys.
 pub fn table(rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Table {
-    crate::partition::table_of(MemoryFile::default(), rows.into_iter()).expect("rows ascend by key")
+    crate::partition::table_of(Box::new(MemoryFile::default()), rows.into_iter()).expect("rows ascend by key")
 }
 
 /// A file in memory.
@@ -42,8 +43,8 @@ impl DiskFile for MemoryFile {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    async fn sync_data(&self) -> io::Result<()> {
-        Ok(())
+    fn sync_data(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move { Ok(()) })
     }
 
     fn sync_all(&self) -> io::Result<()> {

@@ -1,14 +1,15 @@
 //! The state of a simulation: its machines, network and tasks, and the start and end of its nodes.
 use super::{
-    SimClock, SimConfig, SimDisk, SimNet, SimRng, SimViews, SimWorld, ViewDamage,
-    disk::Storage,
+    SimConfig, ViewDamage,
+    clock::SimClock,
+    disk::{SimDisk, Storage},
     executor::Executor,
     lock,
-    net::Network,
-    rng::Stream,
+    net::{Network, SimNet},
+    rng::{SimRng, Stream},
     tasks::{self, Current, Task, TaskSet},
     trace::Trace,
-    views::{self, StoreSet},
+    views::{self, SimViews, StoreSet},
 };
 use crate::{halt::Halt, id::NodeId, world::Env};
 use std::{
@@ -49,6 +50,7 @@ impl Life {
         self.identity.load(Ordering::Relaxed)
     }
 
+    /// Sets the id that new connections of this process prove. 0: it has none yet.
     pub(super) fn set_identity(&self, id: NodeId) {
         self.identity.store(id, Ordering::Relaxed);
     }
@@ -229,14 +231,14 @@ impl Universe {
         self.machine(node, |machine| machine.powered && !machine.life.is_paused())
     }
 
-    pub(super) fn env(self: &Arc<Self>, node: NodeId) -> Env<SimWorld> {
+    pub(super) fn env(self: &Arc<Self>, node: NodeId) -> Env {
         let life = self.life(node);
         Env {
-            disk: SimDisk::new(self.clone(), life.clone(), self.storage(node)),
-            net: SimNet::new(self.clone(), life.clone()),
-            clock: self.clock(node),
-            rng: SimRng::new(self.stream(&format!("node/{node}/{}", life.start_number))),
-            views: SimViews::new(self.clone(), life.clone(), self.stores(node)),
+            disk: Arc::new(SimDisk::new(self.clone(), life.clone(), self.storage(node))),
+            net: Arc::new(SimNet::new(self.clone(), life.clone())),
+            clock: Arc::new(self.clock(node)),
+            rng: Arc::new(SimRng::new(self.stream(&format!("node/{node}/{}", life.start_number)))),
+            views: Arc::new(SimViews::new(self.clone(), life.clone(), self.stores(node))),
         }
     }
 

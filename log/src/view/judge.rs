@@ -3,7 +3,6 @@ use super::{RebuildReason, position::Position};
 use crate::{
     id::{LogId, PartitionId},
     wal::{LogHash, PartitionLog},
-    world::World,
 };
 use std::io;
 
@@ -55,7 +54,7 @@ pub(super) fn check_position(partition: PartitionId, position: &Position, facts:
 }
 
 /// Reads the facts from the log.
-pub(super) fn read_facts<W: World>(log: &PartitionLog<W>, position: &Position, applied: u64) -> io::Result<LogFacts> {
+pub(super) fn read_facts(log: &PartitionLog, position: &Position, applied: u64) -> io::Result<LogFacts> {
     let index = position.id.index;
     let hash = log.log_hash_at(index)?;
     Ok(LogFacts { purged: log.purged().map(|id| id.index), found: log.log_id(index), hash, applied })

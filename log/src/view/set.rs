@@ -9,7 +9,7 @@ use crate::{
     error::LogError,
     id::{Offset, PartitionId},
     wal::Wal,
-    world::{StoreError, Tasks, Views as _, World},
+    world::{self, StoreError, Views},
 };
 use std::{
     fmt,
@@ -30,41 +30,36 @@ const MAX_READS: usize = 1024;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the other tasks of the node need of one view.
-struct ViewHandle<W: World> {
+struct ViewHandle {
     view: Arc<dyn View>,
     /// Unbounded, because opening a partition must not wait for a store that hangs. The number of requests is limited
     /// by the number of partitions and by [`MAX_READS`].
-    requests: mpsc::UnboundedSender<Request<W>>,
+    requests: mpsc::UnboundedSender<Request>,
     board: Arc<Board>,
     reads: Arc<AtomicUsize>,
 }
 
 /// All views of a node. Clones share them.
-pub(crate) struct ViewSet<W: World> {
-    handles: Arc<Vec<ViewHandle<W>>>,
+#[derive(Clone)]
+pub(crate) struct ViewSet {
+    handles: Arc<Vec<ViewHandle>>,
 }
 
-impl<W: World> Clone for ViewSet<W> {
-    fn clone(&self) -> Self {
-        ViewSet { handles: self.handles.clone() }
-    }
-}
-
-impl<W: World> fmt::Debug for ViewSet<W> {
+impl fmt::Debug for ViewSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.handles.iter().map(|handle| handle.view.name())).finish()
     }
 }
 
-impl<W: World> ViewSet<W> {
+impl ViewSet {
     /// Starts the views in the folder `views` of a data directory, which the caller has locked. `is_new`: the directory
     /// was just created, so it is normal that there are no stores.
     pub(crate) fn start(
         views: Vec<Arc<dyn View>>,
-        stores: &W::Views,
+        stores: &Arc<dyn Views>,
         data_dir: &Path,
         cache_bytes: u64,
-        wal: &Wal<W>,
+        wal: &Wal,
         is_new: bool,
     ) -> Self {
         let dir = data_dir.join("views");
@@ -82,28 +77,21 @@ impl<W: World> ViewSet<W> {
         let start = |view: Arc<dyn View>| {
             let (requests, queue) = mpsc::unbounded_channel();
             let board = Arc::new(Board::default());
-            let keeper = Keeper::<W>::new(
-                view.clone(),
-                stores.clone(),
-                dir.clone(),
-                cache_bytes,
-                wal.clone(),
-                is_new,
-                board.clone(),
-            );
-            W::Tasks::spawn_dedicated(&format!("view-{}", view.name()), keeper.run(queue));
+            let keeper =
+                Keeper::new(view.clone(), stores.clone(), dir.clone(), cache_bytes, wal.clone(), is_new, board.clone());
+            world::spawn_dedicated(&format!("view-{}", view.name()), keeper.run(queue));
             ViewHandle { view, requests, board, reads: Arc::default() }
         };
         ViewSet { handles: Arc::new(views.into_iter().map(start).collect()) }
     }
 
     /// Sends a request. The task is gone only after it was closed, and then no request matters.
-    fn send_request(handle: &ViewHandle<W>, request: Request<W>) {
+    fn send_request(handle: &ViewHandle, request: Request) {
         let _ = handle.requests.send(request);
     }
 
     /// Makes the views that cover a partition follow it.
-    pub(crate) fn attach(&self, source: &ViewSource<W>) {
+    pub(crate) fn attach(&self, source: &ViewSource) {
         for handle in self.handles.iter().filter(|handle| is_covered(&*handle.view, source)) {
             Self::send_request(handle, Request::Attach(source.clone()));
         }
@@ -130,7 +118,7 @@ impl<W: World> ViewSet<W> {
         for handle in self.handles.iter() {
             let (done, closed) = oneshot::channel();
             Self::send_request(handle, Request::Close(done));
-            if W::timeout(CLOSE_TIMEOUT, closed).await.is_err() {
+            if world::timeout(CLOSE_TIMEOUT, closed).await.is_err() {
                 tracing::warn!(view = handle.view.name(), "a view did not close in time; the next start verifies it");
             }
         }
@@ -145,7 +133,7 @@ impl<W: World> ViewSet<W> {
     pub(crate) async fn read<T, F>(
         &self,
         view: &str,
-        source: &ViewSource<W>,
+        source: &ViewSource,
         upto: Offset,
         timeout: Duration,
         read: F,
@@ -177,14 +165,14 @@ impl<W: World> ViewSet<W> {
                 }
             }
         };
-        match W::timeout(timeout, attempts).await {
+        match world::timeout(timeout, attempts).await {
             Ok(answer) => answer,
             Err(_) => Err(LogError::Unavailable(Self::progress_text(handle, source, upto))),
         }
     }
 
     /// Why a read of the view has to wait, as text.
-    fn progress_text(handle: &ViewHandle<W>, source: &ViewSource<W>, upto: Offset) -> String {
+    fn progress_text(handle: &ViewHandle, source: &ViewSource, upto: Offset) -> String {
         let status = handle.board.status(handle.view.name());
         let progress = status.partitions.iter().find(|progress| progress.partition == source.name);
         let built = progress.map_or(0, |progress| progress.built);
@@ -199,7 +187,7 @@ impl<W: World> ViewSet<W> {
 }
 
 /// Whether a view covers a partition.
-fn is_covered<W: World>(view: &dyn View, source: &ViewSource<W>) -> bool {
+fn is_covered(view: &dyn View, source: &ViewSource) -> bool {
     view.covers(&source.topic) && (!view.indexes_states() || source.state.is_some())
 }
 

@@ -10,7 +10,7 @@ use crate::{
     id::{LogId, Offset, PartitionId},
     partition::{AppliedState, checkpoint::ArchivedEntry},
     wal::{EntryKind, LogHash, PartitionLog, WalEntry, log_hash},
-    world::{StoreError, ViewStore, World, panic_message},
+    world::{StoreError, ViewStore, panic_message},
 };
 use std::{
     any::Any,
@@ -23,30 +23,17 @@ use std::{
 const WALK_STEPS: usize = 4;
 
 /// A partition, as views see it.
-pub(crate) struct ViewSource<W: World> {
+#[derive(Clone)]
+pub(crate) struct ViewSource {
     pub id: PartitionId,
     /// `topic/partition`.
     pub name: String,
     pub topic: String,
     pub key_index: bool,
     pub applied: Arc<AppliedState>,
-    pub log: PartitionLog<W>,
+    pub log: PartitionLog,
     /// The indexed state that a machine derives from the log, if any.
     pub state: Option<Arc<dyn IndexedState>>,
-}
-
-impl<W: World> Clone for ViewSource<W> {
-    fn clone(&self) -> Self {
-        ViewSource {
-            id: self.id,
-            name: self.name.clone(),
-            topic: self.topic.clone(),
-            key_index: self.key_index,
-            applied: self.applied.clone(),
-            log: self.log.clone(),
-            state: self.state.clone(),
-        }
-    }
 }
 
 /// How far a view has processed a partition.
@@ -105,7 +92,7 @@ impl From<io::Error> for ViewError {
     }
 }
 
-impl<W: World> ViewSource<W> {
+impl ViewSource {
     /// Where a new view of the log starts: after the base, with a walk over its archive. `None`: not possible yet, because the base is
     /// just changing.
     pub(super) fn start(&self) -> io::Result<Option<Progress>> {

@@ -10,10 +10,9 @@ use crate::{
     timing::DiskTimeouts,
     vitals::Voters,
     wal::{DiskSpace, Space, Wal},
-    world::{Clock, InstantOf, World},
+    world::{Clock, Instant},
 };
 use corduroy_proto::Timestamp;
-use openraft_rt::Instant;
 use std::{
     collections::BTreeMap,
     ops::RangeInclusive,
@@ -29,8 +28,8 @@ use std::{
 const OVERDUE_FOR: Duration = Duration::from_secs(5);
 
 /// The state of this node's disk and clock, and what the peers reported of theirs.
-pub(crate) struct Vitals<W: World> {
-    wal: Wal<W>,
+pub(crate) struct Vitals {
+    wal: Wal,
     timeouts: DiskTimeouts,
     others: Mutex<BTreeMap<NodeId, PeerState>>,
     /// Whether the disk of any peer is low or full.
@@ -38,10 +37,10 @@ pub(crate) struct Vitals<W: World> {
     /// See [`Vitals::leave`].
     leaving: AtomicBool,
     /// When a write was last found to be overdue, or a leadership was given up ([`Vitals::note_stall`]).
-    overdue: Mutex<Option<InstantOf<W>>>,
-    clock: W::Clock,
+    overdue: Mutex<Option<Instant>>,
+    clock: Arc<dyn Clock>,
     clocks: Mutex<Clocks>,
-    began: InstantOf<W>,
+    began: Instant,
     pub telemetry: Arc<Telemetry>,
     pub leaders: Leaders,
 }
@@ -52,10 +51,10 @@ struct PeerState {
     condition: Condition,
 }
 
-impl<W: World> Vitals<W> {
+impl Vitals {
     pub(crate) fn new(
-        wal: Wal<W>,
-        clock: W::Clock,
+        wal: Wal,
+        clock: Arc<dyn Clock>,
         timeouts: DiskTimeouts,
         others: impl Iterator<Item = NodeId>,
         telemetry: Arc<Telemetry>,
@@ -67,7 +66,7 @@ impl<W: World> Vitals<W> {
         let overdue = Mutex::default();
         let mut clocks = Clocks::default();
         clocks.set_peers(&peers);
-        let began = W::now();
+        let began = Instant::now();
         Vitals {
             wal,
             timeouts,
@@ -126,7 +125,7 @@ impl<W: World> Vitals<W> {
     pub(crate) fn own_condition(&self) -> Condition {
         let mut overdue = self.overdue.lock().expect("bookkeeping does not panic");
         if self.disk_busy_for().is_some_and(|waited| waited > self.timeouts.overdue) {
-            *overdue = Some(W::now());
+            *overdue = Some(Instant::now());
         }
         let writes_overdue = overdue.is_some_and(|seen| seen.elapsed() < OVERDUE_FOR);
         let leaving = self.leaving.load(Ordering::Relaxed);
@@ -137,7 +136,7 @@ impl<W: World> Vitals<W> {
     /// Records that this node gives up a leadership because no majority takes its entries (R68). Its writes count as
     /// overdue for a while, so that it does not get the leadership back at once.
     pub(crate) fn note_stall(&self) {
-        *self.overdue.lock().expect("bookkeeping does not panic") = Some(W::now());
+        *self.overdue.lock().expect("bookkeeping does not panic") = Some(Instant::now());
     }
 
     /// The wall clock of this node, right or wrong.
@@ -266,14 +265,14 @@ mod tests {
     use super::*;
     use crate::{
         id::{ClusterId, LogId, PartitionId},
-        testing::{Sim, SimWorld},
+        testing::Sim,
         vitals::VoterSets,
         wal::{EntryKind, WalEntry, WalOptions},
     };
     use bytes::Bytes;
 
     /// The state of node 1 of `nodes`. All others are connected and healthy.
-    fn vitals(sim: &Sim, nodes: NodeId) -> (Wal<SimWorld>, Vitals<SimWorld>) {
+    fn vitals(sim: &Sim, nodes: NodeId) -> (Wal, Vitals) {
         let options = WalOptions {
             dir: "/data".into(),
             cluster: ClusterId([3; 16]),
@@ -285,7 +284,7 @@ mod tests {
             index_cache_bytes: 0,
             supply: None,
         };
-        let wal = Wal::<SimWorld>::open(&sim.env(1).disk, options).expect("opens");
+        let wal = Wal::open(&sim.env(1).disk, options).expect("opens");
         let vitals = Vitals::new(wal.clone(), sim.env(1).clock, DiskTimeouts::default(), 2..=nodes, Arc::default());
         for node in 2..=nodes {
             vitals.set_connected(node, true);

@@ -3,10 +3,9 @@ use super::death_reports::{DeathReport, DeathReports, Suspicion, Witnesses};
 use crate::{
     id::{LogId, NodeId, PartitionId},
     vitals::VoterSets,
-    world::{InstantOf, World},
+    world::Instant,
 };
 use corduroy_proto::v1::{self as pb, ProcessesGone};
-use openraft_rt::Instant;
 use std::{
     sync::{Mutex, MutexGuard},
     time::Duration,
@@ -17,9 +16,9 @@ use tokio::sync::Notify;
 const MAX_ELEMENTS: usize = 1 << 10;
 
 /// What this node knows about the processes of its peers.
-pub(crate) struct Processes<W: World> {
+pub(crate) struct Processes {
     me: NodeId,
-    began: InstantOf<W>,
+    began: Instant,
     reports: Mutex<DeathReports>,
     /// The current report of this node.
     own_report: Mutex<ProcessesGone>,
@@ -27,9 +26,9 @@ pub(crate) struct Processes<W: World> {
     changed: Notify,
 }
 
-impl<W: World> Processes<W> {
+impl Processes {
     pub(crate) fn new(me: NodeId) -> Self {
-        let began = W::now();
+        let began = Instant::now();
         Processes { me, began, reports: Mutex::default(), own_report: Mutex::default(), changed: Notify::new() }
     }
 

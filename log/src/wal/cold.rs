@@ -24,7 +24,7 @@ use super::{
 use crate::{
     error::OpenError,
     id::{LogId, PartitionId},
-    world::{Disk, DiskFile},
+    world::DiskFile,
 };
 use std::{collections::BTreeMap, io, ops::Range};
 
@@ -69,9 +69,9 @@ impl ColdHeader {
     }
 
     /// Adds the next entry, after which the log has `hash`. Appends its slot to `table`, and its frame to `frames`.
-    pub(super) fn add<D: Disk>(
+    pub(super) fn add(
         &mut self,
-        files: Files<'_, D>,
+        files: Files<'_>,
         (entry, hash): (&WalEntry, LogHash),
         table: &mut Vec<u8>,
         frames: &mut Vec<u8>,
@@ -99,7 +99,7 @@ impl ColdHeader {
         frames.resize(frames.len() + header.frame_len() as usize - HEADER_LEN - entry.payload.len(), 0);
     }
 
-    pub(super) fn encode<D: Disk>(&self, files: Files<'_, D>) -> Vec<u8> {
+    pub(super) fn encode(&self, files: Files<'_>) -> Vec<u8> {
         let TableBlock { at, first, count, crc, bytes: frame_bytes } = self.table;
         let terms = self.terms.within(self.table.range()).flat_map(|(first, term)| [first, term]);
         let terms: Vec<u8> = terms.flat_map(u64::to_le_bytes).collect();
@@ -116,7 +116,7 @@ impl ColdHeader {
     }
 
     /// Reads and verifies the header of a file, and checks the length of the file.
-    pub(super) fn read<D: Disk>(files: Files<'_, D>, number: u64) -> Result<Self, ScanError> {
+    pub(super) fn read(files: Files<'_>, number: u64) -> Result<Self, ScanError> {
         let damage = |what: &str| ScanError::Damage { offset: 0, what: what.into() };
         let file = files.segments.reader(FileId::Cold(number))?;
         let mut fixed = [0; FIXED_LEN];
@@ -157,7 +157,7 @@ impl ColdHeader {
     }
 
     /// Computes the header from the frames, beginning at the first intact one. They do not tell `resets`.
-    fn from_frames<D: Disk>(files: Files<'_, D>, number: u64) -> Option<Self> {
+    fn from_frames(files: Files<'_>, number: u64) -> Option<Self> {
         let file = files.segments.reader(FileId::Cold(number)).ok()?;
         let mut bytes = vec![0; file.len().ok()? as usize];
         file.read_exact_at(0, &mut bytes).ok()?;
@@ -186,8 +186,8 @@ impl ColdHeader {
 
 /// Lays cold files over the logs that the segments give. `numbers` ascend. Returns the error of the newest damaged
 /// file, which matters only if entries are missing without it.
-pub(super) fn recover<D: Disk>(
-    files: Files<'_, D>,
+pub(super) fn recover(
+    files: Files<'_>,
     numbers: &[u64],
     depth: Depth,
     partitions: &mut BTreeMap<PartitionId, DurableState>,

@@ -48,7 +48,7 @@ pub(crate) enum NoValidCopy {
 }
 
 /// Reads the valid record, by the rules of this module.
-pub(crate) fn read<T: Triplicate, D: Disk>(disk: &D, dir: &Path) -> Result<Result<T, NoValidCopy>, OpenError> {
+pub(crate) fn read<T: Triplicate>(disk: &dyn Disk, dir: &Path) -> Result<Result<T, NoValidCopy>, OpenError> {
     let mut present = 0;
     let mut intact = Vec::new();
     let mut unreadable = None;
@@ -88,12 +88,7 @@ pub(crate) fn read<T: Triplicate, D: Disk>(disk: &D, dir: &Path) -> Result<Resul
 
 /// Writes all copies, each completely before the next one. Calls `written` after each. The record is durable when this
 /// returns. If it fails, the caller must halt the node.
-pub(crate) fn write<T: Triplicate, D: Disk>(
-    disk: &D,
-    dir: &Path,
-    copy: &T,
-    written: &mut dyn FnMut(),
-) -> io::Result<()> {
+pub(crate) fn write<T: Triplicate>(disk: &dyn Disk, dir: &Path, copy: &T, written: &mut dyn FnMut()) -> io::Result<()> {
     for name in T::FILE_NAMES {
         let path = dir.join(name);
         let side = dir.join(format!("{name}.new"));
@@ -142,14 +137,14 @@ fn older<T: Triplicate>(copies: &[T]) -> Option<T> {
     (one_apart && older.has_same_origin(newer)).then(|| older.clone())
 }
 
-fn write_aside<T: Triplicate, D: Disk>(disk: &D, side: &Path, copy: &T) -> io::Result<()> {
+fn write_aside<T: Triplicate>(disk: &dyn Disk, side: &Path, copy: &T) -> io::Result<()> {
     let file = disk.create_new(side)?;
     file.write_all_at(0, &[&copy.encode()])?;
     file.sync_all()
 }
 
 /// Reads a file, but at most `longest` + 1 bytes, which is enough to see that it is too long.
-fn read_file<D: Disk>(disk: &D, path: &Path, longest: usize) -> Result<Vec<u8>, OpenError> {
+fn read_file(disk: &dyn Disk, path: &Path, longest: usize) -> Result<Vec<u8>, OpenError> {
     let read = || {
         let file = disk.open_read(path)?;
         let len = file.len()?.min(longest as u64 + 1);

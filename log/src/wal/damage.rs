@@ -11,7 +11,7 @@ use super::{
 use crate::{
     halt::Halt,
     id::{LogId, PartitionId},
-    world::{Disk, DiskFile, World},
+    world::{self, Disk, DiskFile},
 };
 use std::{
     collections::BTreeMap,
@@ -181,7 +181,7 @@ impl DamageList {
     }
 }
 
-impl<W: World> Wal<W> {
+impl Wal {
     /// The corruption that was found in this WAL.
     pub(crate) fn damage(&self) -> &DamageList {
         &self.inner.shared.damage
@@ -209,7 +209,7 @@ impl<W: World> Wal<W> {
                 }
             }
         };
-        if W::timeout(REPAIR_TIMEOUT, repaired).await.unwrap_or(false) {
+        if world::timeout(REPAIR_TIMEOUT, repaired).await.unwrap_or(false) {
             return Ok(());
         }
         if let Some((_, is_overdue)) = list.state().payloads.get_mut(&key) {

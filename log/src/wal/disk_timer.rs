@@ -1,26 +1,20 @@
 //! Measures how long the disk has been busy. A disk that hangs reports no error, so the health monitor checks this time
 //! (R25).
-use crate::world::{InstantOf, World};
-use openraft_rt::Instant;
+use crate::world::Instant;
 use std::{sync::Mutex, time::Duration};
 
 /// When the disk began its current work: a batch, or one step of a rotation.
-pub(crate) struct DiskTimer<W: World>(Mutex<Option<InstantOf<W>>>);
+#[derive(Default)]
+pub(crate) struct DiskTimer(Mutex<Option<Instant>>);
 
-impl<W: World> Default for DiskTimer<W> {
-    fn default() -> Self {
-        DiskTimer(Mutex::default())
-    }
-}
-
-impl<W: World> DiskTimer<W> {
-    fn set(&self, since: Option<InstantOf<W>>) {
+impl DiskTimer {
+    fn set(&self, since: Option<Instant>) {
         *self.0.lock().expect("nothing panics while it holds the time") = since;
     }
 
     /// Starts the timer, or restarts it if it is running.
     pub(crate) fn start(&self) {
-        self.set(Some(InstantOf::<W>::now()));
+        self.set(Some(Instant::now()));
     }
 
     pub(crate) fn stop(&self) {

@@ -25,7 +25,7 @@ use crate::{
     error::OpenError,
     halt::Halt,
     id::{ClusterId, NodeId},
-    world::{Disk, DiskFile},
+    world::{Disk, DiskFile, DiskLock},
 };
 use std::{io, path::Path};
 
@@ -66,15 +66,15 @@ impl Identity {
     /// [`OpenError::Locked`] if another process has it open. `WrongIdentity` if it belongs to another node or cluster,
     /// or is not a data directory. `DataLoss` if part of it is missing or a peer has refused it. `Corrupt` if no two
     /// copies of the identity agree. `DiskFailed` if a write or sync failed. `IncompatibleBuild` if it has another format.
-    pub fn open<D: Disk>(
-        disk: &D,
+    pub fn open(
+        disk: &dyn Disk,
         dir: &Path,
         cluster: ClusterId,
         node: NodeId,
         fresh_incarnation: [u8; 16],
-    ) -> Result<(Identity, D::Lock), OpenError> {
+    ) -> Result<(Identity, Box<dyn DiskLock>), OpenError> {
         let lock = Identity::claim(disk, dir)?;
-        let mut identity = match copies::read::<Identity, D>(disk, dir)? {
+        let mut identity = match copies::read::<Identity>(disk, dir)? {
             Ok(held) => {
                 let identity = held.check_version(dir)?.check(disk, dir, cluster, node)?;
                 copies::write(disk, dir, &identity, &mut || ()).map_err(disk_failed("write the identity in", dir))?;
@@ -106,7 +106,7 @@ impl Identity {
     ///
     /// # Errors
     /// Those of [`Identity::open`] that do not depend on the content of the identity.
-    pub(crate) fn claim<D: Disk>(disk: &D, dir: &Path) -> Result<D::Lock, OpenError> {
+    pub(crate) fn claim(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DiskLock>, OpenError> {
         refuse_foreign(disk, dir)?;
         disk.create_dir_all(dir).map_err(disk_failed("create", dir))?;
         let lock = lock(disk, dir)?;
@@ -119,16 +119,16 @@ impl Identity {
     ///
     /// # Errors
     /// `WrongIdentity` if there is no identity, `Corrupt` if no two copies agree.
-    pub fn read<D: Disk>(disk: &D, dir: &Path) -> Result<Identity, OpenError> {
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Identity, OpenError> {
         Identity::find(disk, dir)?.ok_or_else(|| not_ours(dir))
     }
 
     /// As [`Identity::read`], but `None` if there is no identity.
-    pub(crate) fn find<D: Disk>(disk: &D, dir: &Path) -> Result<Option<Identity>, OpenError> {
+    pub(crate) fn find(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, OpenError> {
         if !disk.exists(dir).map_err(io_error("cannot look for", dir))? {
             return Ok(None);
         }
-        match copies::read::<Identity, D>(disk, dir)? {
+        match copies::read::<Identity>(disk, dir)? {
             Ok(identity) => identity.check_version(dir).map(Some),
             Err(NoValidCopy::Absent | NoValidCopy::Unfinished) => Ok(None),
             Err(NoValidCopy::Damaged(what)) => Err(OpenError::Halt(Halt::Corrupt(what))),
@@ -137,7 +137,7 @@ impl Identity {
 
     /// Records that the node has joined its cluster. Durable when this returns. If it fails, the caller must halt the
     /// node.
-    pub fn set_joined<D: Disk>(&mut self, disk: &D, dir: &Path) -> io::Result<()> {
+    pub fn set_joined(&mut self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         if self.joined {
             return Ok(());
         }
@@ -156,7 +156,7 @@ impl Identity {
         }
     }
 
-    fn check<D: Disk>(self, disk: &D, dir: &Path, cluster: ClusterId, node: NodeId) -> Result<Identity, OpenError> {
+    fn check(self, disk: &dyn Disk, dir: &Path, cluster: ClusterId, node: NodeId) -> Result<Identity, OpenError> {
         if (self.cluster, self.node) != (cluster, node) {
             return Err(OpenError::Halt(Halt::WrongIdentity(format!(
                 "{} belongs to node {} of cluster {}, this is node {node} of cluster {cluster}",
@@ -172,7 +172,7 @@ impl Identity {
         Ok(self)
     }
 
-    fn store<D: Disk>(&mut self, disk: &D, dir: &Path) -> io::Result<()> {
+    fn store(&mut self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         self.revision += 1;
         copies::write(disk, dir, self, &mut || ())
     }
@@ -229,7 +229,7 @@ impl Triplicate for Identity {
 ///
 /// An outdated copy of a directory writes a few frames at each start. Without the mark, enough starts could bring it up
 /// to the sequence number that its peers remember, and they would accept it.
-pub(crate) fn mark_lost<D: Disk>(disk: &D, dir: &Path, why: &str) -> io::Result<()> {
+pub(crate) fn mark_lost(disk: &dyn Disk, dir: &Path, why: &str) -> io::Result<()> {
     let path = dir.join(LOST);
     if disk.exists(&path)? {
         return Ok(());
@@ -242,7 +242,7 @@ pub(crate) fn mark_lost<D: Disk>(disk: &D, dir: &Path, why: &str) -> io::Result<
     written
 }
 
-fn refuse_lost<D: Disk>(disk: &D, dir: &Path) -> Result<(), OpenError> {
+fn refuse_lost(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     let path = dir.join(LOST);
     if !disk.exists(&path).map_err(io_error("cannot look for", &path))? {
         return Ok(());
@@ -260,7 +260,7 @@ fn refuse_lost<D: Disk>(disk: &D, dir: &Path) -> Result<(), OpenError> {
 }
 
 /// Locks a data directory, which must exist.
-pub(crate) fn lock<D: Disk>(disk: &D, dir: &Path) -> Result<D::Lock, OpenError> {
+pub(crate) fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DiskLock>, OpenError> {
     let path = dir.join(LOCK);
     disk.lock(&path).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => OpenError::Locked(dir.to_path_buf()),
@@ -269,7 +269,7 @@ pub(crate) fn lock<D: Disk>(disk: &D, dir: &Path) -> Result<D::Lock, OpenError> 
 }
 
 /// Refuses a directory that has other files but neither an identity nor a log, before anything is created in it.
-fn refuse_foreign<D: Disk>(disk: &D, dir: &Path) -> Result<(), OpenError> {
+fn refuse_foreign(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     if !disk.exists(dir).map_err(io_error("cannot look for", dir))? {
         return Ok(());
     }
@@ -298,7 +298,7 @@ fn not_ours(dir: &Path) -> OpenError {
 }
 
 /// Whether the directory has any segment.
-fn has_segments<D: Disk>(disk: &D, dir: &Path) -> Result<bool, OpenError> {
+fn has_segments(disk: &dyn Disk, dir: &Path) -> Result<bool, OpenError> {
     let wal = wal_dir(dir);
     if !disk.exists(&wal).map_err(io_error("cannot look for", &wal))? {
         return Ok(false);

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     id::{LogId, PartitionId, Vote},
-    world::World,
+    world::Disk,
 };
 use futures::future::BoxFuture;
 use std::{fmt, future::Future, io, ops::Range, sync::Arc, time::Duration};
@@ -24,25 +24,20 @@ const READ_ATTEMPTS: u32 = 8;
 /// [`PartitionLog::entries`] reflect appends and truncations at once, before they are durable.
 ///
 /// **Invariant**: a crash keeps a prefix of the calls.
-pub struct PartitionLog<W: World> {
-    wal: Wal<W>,
+#[derive(Clone)]
+pub struct PartitionLog {
+    wal: Wal,
     core: Arc<Core>,
 }
 
-impl<W: World> Clone for PartitionLog<W> {
-    fn clone(&self) -> Self {
-        PartitionLog { wal: self.wal.clone(), core: self.core.clone() }
-    }
-}
-
-impl<W: World> fmt::Debug for PartitionLog<W> {
+impl fmt::Debug for PartitionLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PartitionLog").field("id", &self.core.id()).finish_non_exhaustive()
     }
 }
 
-impl<W: World> PartitionLog<W> {
-    pub(super) fn new(wal: Wal<W>, core: Arc<Core>) -> Self {
+impl PartitionLog {
+    pub(super) fn new(wal: Wal, core: Arc<Core>) -> Self {
         PartitionLog { wal, core }
     }
 
@@ -292,7 +287,7 @@ impl<W: World> PartitionLog<W> {
         self.reader().hash(state.hash_at(index), index).inspect_err(|error| self.wal.damage().report(error))
     }
 
-    fn reader(&self) -> Reader<'_, W::Disk> {
+    fn reader(&self) -> Reader<'_> {
         self.wal.reader(self.core.id())
     }
 

@@ -184,8 +184,8 @@ impl ManifestStore {
     /// # Errors
     /// `DataLoss` if segments are missing, `Corrupt` if the manifest is damaged or older than a crash can leave it,
     /// `WrongIdentity` if it belongs to another node.
-    pub(crate) fn check<D: Disk>(
-        disk: &D,
+    pub(crate) fn check(
+        disk: &dyn Disk,
         dir: &Path,
         cluster: ClusterId,
         node: NodeId,
@@ -235,9 +235,9 @@ impl ManifestStore {
 
     /// Records the newest segment. Durable when this returns. If it fails, the caller must halt the node. Calls
     /// `written` after each copy.
-    pub(crate) fn advance<D: Disk>(
+    pub(crate) fn advance(
         &mut self,
-        disk: &D,
+        disk: &dyn Disk,
         dir: &Path,
         newest: u64,
         written: &mut dyn FnMut(),
@@ -255,7 +255,7 @@ impl ManifestStore {
     }
 
     /// Records that more segments are deleted, as [`ManifestStore::advance`] does, which must have been called before.
-    pub(crate) fn add_gaps<D: Disk>(&mut self, disk: &D, dir: &Path, new: &[Gap]) -> io::Result<()> {
+    pub(crate) fn add_gaps(&mut self, disk: &dyn Disk, dir: &Path, new: &[Gap]) -> io::Result<()> {
         self.manifest.add_gaps(new);
         self.manifest.revision += 1;
         copies::write(disk, dir, &self.manifest, &mut || ())

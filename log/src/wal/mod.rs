@@ -136,7 +136,7 @@ use self::{
 use crate::{
     error::OpenError,
     id::{ClusterId, LogId, NodeId, PartitionId},
-    world::{Disk, Tasks, World},
+    world::{self, Disk, DiskLock},
 };
 use bytes::Bytes;
 use futures::{FutureExt, future};
@@ -244,36 +244,31 @@ pub struct WalStats {
 ///
 /// If the last clone is dropped without [`Wal::close`], the writer finishes the queued operations and then ends. The
 /// directory must stay locked until then; see [`Wal::hold_lock`]. Only [`Wal::close`] reports the end.
-pub struct Wal<W: World> {
-    inner: Arc<Inner<W>>,
+#[derive(Clone)]
+pub struct Wal {
+    inner: Arc<Inner>,
 }
 
-struct Inner<W: World> {
+struct Inner {
     options: WalOptions,
-    shared: Arc<Shared<W::Disk>>,
-    disk_timer: Arc<DiskTimer<W>>,
+    shared: Arc<Shared>,
+    disk_timer: Arc<DiskTimer>,
     stopped: future::Shared<oneshot::Receiver<()>>,
 }
 
-impl<W: World> Drop for Inner<W> {
+impl Drop for Inner {
     fn drop(&mut self) {
         self.shared.queue.close();
     }
 }
 
-impl<W: World> Clone for Wal<W> {
-    fn clone(&self) -> Self {
-        Wal { inner: self.inner.clone() }
-    }
-}
-
-impl<W: World> fmt::Debug for Wal<W> {
+impl fmt::Debug for Wal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Wal").field("dir", &self.inner.options.dir).finish_non_exhaustive()
     }
 }
 
-impl<W: World> Wal<W> {
+impl Wal {
     /// Opens the WAL of a data directory, which the caller has locked: recovers the state, repairs the files, and
     /// starts the writer.
     ///
@@ -281,7 +276,7 @@ impl<W: World> Wal<W> {
     /// [`Halt`](crate::halt::Halt) `Corrupt` if durable bytes do not verify (nothing is changed), `DataLoss` if
     /// segments are missing, `WrongIdentity` if the files belong to another node, `UnknownEntry` if a newer build wrote
     /// them, `DiskFailed` if a write or sync failed. `Io` if a file cannot be read.
-    pub fn open(disk: &W::Disk, options: WalOptions) -> Result<Self, OpenError> {
+    pub fn open(disk: &Arc<dyn Disk>, options: WalOptions) -> Result<Self, OpenError> {
         let segments = Segments::new(disk.clone(), &options.dir);
         let tables = TableCache::new(options.index_cache_bytes);
         let files = Files { segments: &segments, tables: &tables, cluster: options.cluster, node: options.node };
@@ -314,7 +309,7 @@ impl<W: World> Wal<W> {
             lock: Mutex::default(),
         });
         let disk_timer = Arc::new(DiskTimer::default());
-        let writer = Writer::<W> {
+        let writer = Writer {
             shared: shared.clone(),
             commit_bytes: options.commit_bytes,
             disk_timer: disk_timer.clone(),
@@ -330,12 +325,12 @@ impl<W: World> Wal<W> {
         let (stopping, stopped) = oneshot::channel();
         let (ended, supplier) = oneshot::channel();
         match options.supply {
-            Some(_) => W::Tasks::spawn_dedicated("wal-supply", supply::run::<W>(shared.clone(), ended)),
+            Some(_) => world::spawn_dedicated("wal-supply", supply::run(shared.clone(), ended)),
             None => drop(ended),
         }
         let (ended, cleaner) = oneshot::channel();
-        W::Tasks::spawn_dedicated("wal-cleaner", Cleaner::<W>::new(shared.clone(), options.clone()).run(ended));
-        W::Tasks::spawn_dedicated("wal", writer.run([supplier, cleaner], stopping));
+        world::spawn_dedicated("wal-cleaner", Cleaner::new(shared.clone(), options.clone()).run(ended));
+        world::spawn_dedicated("wal", writer.run([supplier, cleaner], stopping));
         Ok(Wal { inner: Arc::new(Inner { options, shared, disk_timer, stopped: stopped.shared() }) })
     }
 
@@ -348,7 +343,7 @@ impl<W: World> Wal<W> {
     ///
     /// # Panics
     /// If `id` is one of the three highest ids, which are reserved for frames that belong to no partition.
-    pub fn partition(&self, id: PartitionId) -> PartitionLog<W> {
+    pub fn partition(&self, id: PartitionId) -> PartitionLog {
         assert!(id.0 < frame::FOOTERS, "partition id {id} is reserved for frames that belong to no partition");
         let shared = &self.inner.shared;
         let mut partitions = shared.partitions();
@@ -388,7 +383,7 @@ impl<W: World> Wal<W> {
 
     /// Keeps the data directory locked until the writer has ended, which may be after the last clone was dropped.
     /// Otherwise another process could open the directory and write to the same files.
-    pub fn hold_lock(&self, lock: Arc<<W::Disk as Disk>::Lock>) {
+    pub fn hold_lock(&self, lock: Arc<Box<dyn DiskLock>>) {
         *self.inner.shared.lock() = Some(lock);
     }
 
@@ -471,7 +466,7 @@ impl<W: World> Wal<W> {
         })
     }
 
-    fn reader(&self, partition: PartitionId) -> Reader<'_, W::Disk> {
+    fn reader(&self, partition: PartitionId) -> Reader<'_> {
         Reader { files: self.inner.shared.owned_by(&self.inner.options), partition }
     }
 }

@@ -15,22 +15,22 @@ use super::{
 use crate::{
     error::OpenError,
     id::{LogId, PartitionId, Vote},
-    world::Disk,
+    world::{Disk, DiskLock},
 };
-use std::{collections::BTreeMap, io, ops::Range, path::Path};
+use std::{collections::BTreeMap, io, ops::Range, path::Path, sync::Arc};
 
 /// The state that a recovery of a data directory would find. Keeps the directory locked.
 #[derive(Debug)]
-pub struct OfflineWal<D: Disk> {
+pub struct OfflineWal {
     identity: Identity,
-    segments: Segments<D>,
+    segments: Segments,
     tables: TableCache,
     partitions: BTreeMap<PartitionId, State>,
     peers: Vec<super::PeerIdentity>,
     manifest: Manifest,
     lost: Option<LostFrames>,
     unreadable: BTreeMap<PartitionId, String>,
-    _lock: D::Lock,
+    _lock: Box<dyn DiskLock>,
 }
 
 /// One partition of an [`OfflineWal`].
@@ -56,7 +56,7 @@ pub struct OfflinePartition {
 ///
 /// # Errors
 /// [`OpenError::Locked`] if a node has it open.
-pub fn lock_offline<D: Disk>(disk: &D, dir: &Path) -> Result<Option<D::Lock>, OpenError> {
+pub fn lock_offline(disk: &dyn Disk, dir: &Path) -> Result<Option<Box<dyn DiskLock>>, OpenError> {
     let is_there = disk.exists(dir).map_err(recover::io_error("cannot look for", dir))?;
     is_there.then(|| identity::lock(disk, dir)).transpose()
 }
@@ -66,20 +66,20 @@ pub fn lock_offline<D: Disk>(disk: &D, dir: &Path) -> Result<Option<D::Lock>, Op
 /// # Errors
 /// [`OpenError::Locked`] if the node is running, and the errors of [`Identity::read`] and
 /// [`Wal::open`](super::Wal::open).
-pub fn read_offline<D: Disk>(disk: &D, dir: &Path) -> Result<OfflineWal<D>, OpenError> {
+pub fn read_offline(disk: &Arc<dyn Disk>, dir: &Path) -> Result<OfflineWal, OpenError> {
     open(disk, dir, Depth::Frames)
 }
 
 /// As [`read_offline`], but an entry is verified only when it is read. So damage in deleted records does no harm.
-pub(crate) fn open_offline<D: Disk>(disk: &D, dir: &Path) -> Result<OfflineWal<D>, OpenError> {
+pub(crate) fn open_offline(disk: &Arc<dyn Disk>, dir: &Path) -> Result<OfflineWal, OpenError> {
     open(disk, dir, Depth::Headers)
 }
 
-fn open<D: Disk>(disk: &D, dir: &Path, depth: Depth) -> Result<OfflineWal<D>, OpenError> {
+fn open(disk: &Arc<dyn Disk>, dir: &Path, depth: Depth) -> Result<OfflineWal, OpenError> {
     // Check the identity first, so that no lock file is created in a foreign directory.
-    Identity::read(disk, dir)?;
-    let lock = identity::lock(disk, dir)?;
-    let identity = Identity::read(disk, dir)?;
+    Identity::read(disk.as_ref(), dir)?;
+    let lock = identity::lock(disk.as_ref(), dir)?;
+    let identity = Identity::read(disk.as_ref(), dir)?;
     let segments = Segments::new(disk.clone(), dir);
     let tables = TableCache::new(0);
     let files = Files { segments: &segments, tables: &tables, cluster: identity.cluster, node: identity.node };
@@ -91,7 +91,7 @@ fn open<D: Disk>(disk: &D, dir: &Path, depth: Depth) -> Result<OfflineWal<D>, Op
     Ok(OfflineWal { identity, segments, tables, partitions, peers, manifest: listed, lost, unreadable, _lock: lock })
 }
 
-impl<D: Disk> OfflineWal<D> {
+impl OfflineWal {
     /// The identity of the data directory.
     pub fn identity(&self) -> &Identity {
         &self.identity

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     id::{LogId, PartitionId},
-    world::{Disk, DiskFile},
+    world::DiskFile,
 };
 use bytes::{Bytes, BytesMut};
 use std::{collections::BTreeMap, io, sync::Arc};
@@ -23,12 +23,12 @@ const MAX_RUN: u64 = 1 << 20;
 
 /// Reads frames of one partition.
 #[derive(Debug)]
-pub(crate) struct Reader<'a, D: Disk> {
-    pub files: Files<'a, D>,
+pub(crate) struct Reader<'a> {
+    pub files: Files<'a>,
     pub partition: PartitionId,
 }
 
-impl<D: Disk> Reader<'_, D> {
+impl Reader<'_> {
     /// Reads the entries: at least one, and at most about `max_bytes` of payload. Neighbouring frames are read
     /// together.
     pub(crate) fn entries(&self, located: Vec<ReadSource>, max_bytes: u64) -> io::Result<Vec<WalEntry>> {
@@ -224,8 +224,8 @@ impl<D: Disk> Reader<'_, D> {
 }
 
 /// Collects entries in order, until the limit of a read is reached.
-struct Run<'a, D: Disk> {
-    reader: &'a Reader<'a, D>,
+struct Run<'a> {
+    reader: &'a Reader<'a>,
     entries: Vec<WalEntry>,
     /// Frames to read together, which come after `entries`.
     frames: Vec<(LogId, FrameLocation)>,
@@ -234,7 +234,7 @@ struct Run<'a, D: Disk> {
     full: bool,
 }
 
-impl<D: Disk> Run<'_, D> {
+impl Run<'_> {
     fn hot(&mut self, entry: WalEntry) -> io::Result<()> {
         if self.takes(entry.payload.len() as u64) {
             self.flush()?;

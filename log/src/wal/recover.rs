@@ -72,7 +72,7 @@ pub(super) struct NewestSegment {
 }
 
 /// Reads and verifies the WAL of a node.
-pub(crate) fn recover<D: Disk>(files: Files<'_, D>, depth: Depth) -> Result<RecoveredWal, OpenError> {
+pub(crate) fn recover(files: Files<'_>, depth: Depth) -> Result<RecoveredWal, OpenError> {
     let [numbers, cold] = file_numbers(files.segments)?;
     let (disk, dir) = (files.segments.disk(), files.segments.data_dir());
     let manifest = ManifestStore::check(disk, dir, files.cluster, files.node, numbers.last().copied().unwrap_or(0))?;
@@ -110,11 +110,7 @@ pub(crate) fn recover<D: Disk>(files: Files<'_, D>, depth: Depth) -> Result<Reco
 }
 
 /// The header of the segment after `number`. If that one was deleted, the manifest has what it said about `number`.
-pub(super) fn successor<D: Disk>(
-    files: Files<'_, D>,
-    manifest: &Manifest,
-    number: u64,
-) -> Result<SegmentHeader, OpenError> {
+pub(super) fn successor(files: Files<'_>, manifest: &Manifest, number: u64) -> Result<SegmentHeader, OpenError> {
     let Some(gap) = manifest.gap_of(number + 1) else { return read_header(files, number + 1) };
     let at = |offset| Position { segment: number, offset };
     Ok(SegmentHeader {
@@ -130,7 +126,7 @@ pub(super) fn successor<D: Disk>(
 }
 
 /// Reads the header of a segment, and checks that it belongs to this file.
-fn read_header<D: Disk>(files: Files<'_, D>, number: u64) -> Result<SegmentHeader, OpenError> {
+fn read_header(files: Files<'_>, number: u64) -> Result<SegmentHeader, OpenError> {
     let path = files.segments.path(number);
     files.segments.reader(number).map_err(io_error("cannot open", &path))?;
     let header = files.segments.header(number).map_err(|error| match error.kind() {
@@ -166,7 +162,7 @@ fn read_header<D: Disk>(files: Files<'_, D>, number: u64) -> Result<SegmentHeade
 }
 
 /// The numbers of all segments, and those of all cold files, in order.
-fn file_numbers<D: Disk>(segments: &Segments<D>) -> Result<[Vec<u64>; 2], OpenError> {
+fn file_numbers(segments: &Segments) -> Result<[Vec<u64>; 2], OpenError> {
     let dir = segments.dir();
     if !segments.disk().exists(dir).map_err(io_error("cannot look for", dir))? {
         return Ok(Default::default());
@@ -180,8 +176,8 @@ fn file_numbers<D: Disk>(segments: &Segments<D>) -> Result<[Vec<u64>; 2], OpenEr
     Ok(numbers)
 }
 
-struct Recovery<'a, D: Disk> {
-    files: Files<'a, D>,
+struct Recovery<'a> {
+    files: Files<'a>,
     depth: Depth,
     /// The segment that is being replayed.
     current: u64,
@@ -228,11 +224,7 @@ impl SealedSegment {
     }
 
     /// Reads the directory of the footer.
-    pub(super) fn read_footer<D: Disk>(
-        &self,
-        files: Files<'_, D>,
-        next: &SegmentHeader,
-    ) -> Result<ScannedFooter, ScanError> {
+    pub(super) fn read_footer(&self, files: Files<'_>, next: &SegmentHeader) -> Result<ScannedFooter, ScanError> {
         let at = self.footer;
         let file = files.segments.reader(at.segment)?;
         let origin = Origin { cluster: files.cluster, node: files.node, segment: at.segment };
@@ -246,8 +238,8 @@ impl SealedSegment {
     }
 }
 
-impl<'a, D: Disk> Recovery<'a, D> {
-    fn new(files: Files<'a, D>, depth: Depth) -> Self {
+impl<'a> Recovery<'a> {
+    fn new(files: Files<'a>, depth: Depth) -> Self {
         let mut replay = Replay::new();
         replay.checks_purges = depth != Depth::Headers;
         Recovery { files, depth, current: 0, replay, mark: Mark::default(), newest: None, lost: None }

@@ -21,8 +21,8 @@ const REWRITE: u64 = 1 << 20;
 
 /// The state with which the writer starts.
 #[derive(Debug)]
-pub(crate) struct WriterStart<F> {
-    pub file: F,
+pub(crate) struct WriterStart {
+    pub file: Box<dyn DiskFile>,
     pub capacity: u64,
     pub tail: Tail,
     pub state: SegmentState,
@@ -34,11 +34,7 @@ impl RecoveredWal {
     /// because valid bytes may exist only in the page cache.
     ///
     /// Nothing is appended to a segment that was cut: the writer creates the next one for its first batch.
-    pub(crate) fn repair<D: Disk>(
-        &mut self,
-        files: Files<'_, D>,
-        supply: &Supply,
-    ) -> Result<WriterStart<D::File>, OpenError> {
+    pub(crate) fn repair(&mut self, files: Files<'_>, supply: &Supply) -> Result<WriterStart, OpenError> {
         let segments = files.segments;
         let dir = segments.dir();
         remove_unfinished(segments)?;
@@ -50,7 +46,7 @@ impl RecoveredWal {
         if !newest.closed && newest.len > newest.end {
             file.truncate(newest.end).map_err(disk_failed("cut", &path))?;
         }
-        self.rewrite_unmarked(&file, newest).map_err(disk_failed("write", &path))?;
+        self.rewrite_unmarked(&*file, newest).map_err(disk_failed("write", &path))?;
         file.sync_all().map_err(disk_failed("sync", &path))?;
         segments.disk().sync_dir(dir).map_err(disk_failed("sync", dir))?;
         // A crash may have come before the segment was added to the manifest. Add it only now, because before the sync
@@ -74,7 +70,7 @@ impl RecoveredWal {
     }
 
     /// Creates the first segment of a new log.
-    fn first<D: Disk>(&mut self, files: Files<'_, D>, supply: &Supply) -> Result<WriterStart<D::File>, OpenError> {
+    fn first(&mut self, files: Files<'_>, supply: &Supply) -> Result<WriterStart, OpenError> {
         let at = Position { segment: 1, offset: SEGMENT_HEADER_LEN };
         let header = SegmentHeader {
             cluster: files.cluster,
@@ -100,7 +96,7 @@ impl RecoveredWal {
     }
 
     /// Records the newest segment in the manifest.
-    fn note<D: Disk>(&mut self, segments: &Segments<D>, newest: u64) -> Result<(), OpenError> {
+    fn note(&mut self, segments: &Segments, newest: u64) -> Result<(), OpenError> {
         let dir = segments.data_dir();
         self.manifest
             .advance(segments.disk(), dir, newest, &mut || ())
@@ -120,7 +116,7 @@ impl RecoveredWal {
 
     /// Rewrites the bytes after the last mark. If a sync failed before the restart, these pages may be marked clean
     /// although they were never written, and another sync would skip them.
-    fn rewrite_unmarked<F: DiskFile>(&self, file: &F, newest: NewestSegment) -> io::Result<()> {
+    fn rewrite_unmarked(&self, file: &dyn DiskFile, newest: NewestSegment) -> io::Result<()> {
         let marked = if self.mark.at.segment == newest.number { self.mark.at.offset } else { SEGMENT_HEADER_LEN };
         let mut at = marked;
         while at < newest.end {
@@ -133,7 +129,7 @@ impl RecoveredWal {
     }
 
     /// The tail after the last recovered frame.
-    fn tail<D: Disk>(&mut self, files: Files<'_, D>, durable: Mark) -> Tail {
+    fn tail(&mut self, files: Files<'_>, durable: Mark) -> Tail {
         Tail {
             cluster: files.cluster,
             node: files.node,
@@ -147,7 +143,7 @@ impl RecoveredWal {
 }
 
 /// Removes files whose creation a crash interrupted.
-fn remove_unfinished<D: Disk>(segments: &Segments<D>) -> Result<(), OpenError> {
+fn remove_unfinished(segments: &Segments) -> Result<(), OpenError> {
     let (disk, dir) = (segments.disk(), segments.dir());
     if !disk.exists(dir).map_err(io_error("cannot look for", dir))? {
         return Ok(());

@@ -18,10 +18,7 @@ use super::{
     scan::{ScannedFooter, ScannedFrame},
     segment::{Links, Segments},
 };
-use crate::{
-    id::{ClusterId, LogId, NodeId, PartitionId},
-    world::Disk,
-};
+use crate::id::{ClusterId, LogId, NodeId, PartitionId};
 use std::{
     collections::{BTreeMap, HashMap},
     io,
@@ -92,20 +89,20 @@ impl From<io::Error> for ReplayError {
 
 /// The files of a WAL, and the owner that they must have.
 #[derive(Debug)]
-pub(crate) struct Files<'a, D: Disk> {
-    pub segments: &'a Segments<D>,
+pub(crate) struct Files<'a> {
+    pub segments: &'a Segments,
     pub tables: &'a TableCache,
     pub cluster: ClusterId,
     pub node: NodeId,
 }
 
-impl<D: Disk> Clone for Files<'_, D> {
+impl Clone for Files<'_> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<D: Disk> Copy for Files<'_, D> {}
+impl Copy for Files<'_> {}
 
 impl Replay {
     pub(crate) fn new() -> Self {
@@ -129,11 +126,7 @@ impl Replay {
     }
 
     /// The logs in which an entry has no location, or not the right one.
-    pub(crate) fn check<D: Disk>(
-        &self,
-        files: Files<'_, D>,
-        manifest: &Manifest,
-    ) -> BTreeMap<PartitionId, ReplayError> {
+    pub(crate) fn check(&self, files: Files<'_>, manifest: &Manifest) -> BTreeMap<PartitionId, ReplayError> {
         let check = |partition, durable: &DurableState| {
             durable.check().map_err(|what| format!("partition {partition}: {what}"))?;
             check_gaps(&Reader { files, partition }, durable, manifest)
@@ -219,12 +212,7 @@ impl Replay {
     }
 
     /// Replays a verified frame: checks its link and log hash, and applies its change.
-    pub(crate) fn frame<D: Disk>(
-        &mut self,
-        files: Files<'_, D>,
-        segment: u64,
-        frame: &ScannedFrame,
-    ) -> Result<(), ReplayError> {
+    pub(crate) fn frame(&mut self, files: Files<'_>, segment: u64, frame: &ScannedFrame) -> Result<(), ReplayError> {
         let header = &frame.header;
         let chain = self.chain(header.partition);
         if header.link != chain.link {
@@ -277,9 +265,9 @@ impl Replay {
     }
 
     /// Replays a frame of a partition. Returns the log hash that the frame must have.
-    fn partition_frame<D: Disk>(
+    fn partition_frame(
         &mut self,
-        files: Files<'_, D>,
+        files: Files<'_>,
         segment: u64,
         frame: &ScannedFrame,
         chain: Chain,
@@ -358,7 +346,7 @@ impl Replay {
 
 /// Checks that the log hash continues across each gap. A deleted segment may have replaced entries before it. If the cold
 /// file with the new ones is lost, the old ones must not take their place. The log has no holes.
-fn check_gaps<D: Disk>(reader: &Reader<'_, D>, durable: &DurableState, manifest: &Manifest) -> Result<(), ReplayError> {
+fn check_gaps(reader: &Reader<'_>, durable: &DurableState, manifest: &Manifest) -> Result<(), ReplayError> {
     let index = &durable.index;
     let header = |at| index.get(at).map(|found| reader.read_header(reader.locate(found, at)?, at)).transpose();
     for end in index.extents().iter().map(|extent| extent.range.end) {

@@ -11,10 +11,10 @@ use super::{
     supply::{self, is_out_of_space},
     writer::{SegmentState, Shared, Writer, WriterError},
 };
-use crate::world::{DiskFile, World};
+use crate::world::DiskFile;
 use std::{io, mem};
 
-impl<W: World> Writer<W> {
+impl Writer {
     /// Bytes to keep free for the footer of the segment, including the pending batch.
     pub(super) fn footer_len(&self) -> u64 {
         let peers = self.shared.peers.lock().expect("nothing panics while it holds the peers").len();
@@ -134,7 +134,7 @@ impl<W: World> Writer<W> {
             }
             supply.set_blocked(true);
             self.disk_timer.stop();
-            if !supply::pause::<W>(supply::CHECK_INTERVAL).await {
+            if !supply::pause(supply::CHECK_INTERVAL).await {
                 return Err(WriterError::NoRoom(error));
             }
             self.disk_timer.start();

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     id::{LogId, PartitionId},
-    world::{Disk, DiskFile as _},
+    world::DiskFile as _,
 };
 
 /// Stands for a log hash that no frame has told yet.
@@ -101,7 +101,7 @@ impl LostFrames {
 
 /// Computes the header of a segment from the footer of the one before it. Without that footer, only the first sequence
 /// number is known, which is enough for the first segment and after a gap. Replay verifies the result.
-pub(super) fn rebuild_header<D: Disk>(files: Files<'_, D>, number: u64) -> SegmentHeader {
+pub(super) fn rebuild_header(files: Files<'_>, number: u64) -> SegmentHeader {
     let mut header = SegmentHeader {
         cluster: files.cluster,
         node: files.node,
@@ -128,7 +128,7 @@ pub(super) fn rebuild_header<D: Disk>(files: Files<'_, D>, number: u64) -> Segme
 }
 
 /// Searches a segment and the next one for its footer. Returns the position and length of its batch, too.
-fn find_footer<D: Disk>(files: Files<'_, D>, number: u64) -> Option<(Position, u64, ScannedFooter)> {
+fn find_footer(files: Files<'_>, number: u64) -> Option<(Position, u64, ScannedFooter)> {
     // The next segment can have it only in its first batch.
     let first_batch = SEGMENT_HEADER_LEN + BATCH_HEADER_LEN + HEADER_LEN as u64;
     [(number + 1, first_batch), (number, u64::MAX)].into_iter().find_map(|(segment, max_len)| {
@@ -148,7 +148,7 @@ fn find_footer<D: Disk>(files: Files<'_, D>, number: u64) -> Option<(Position, u
 }
 
 /// Whether an intact frame header of this segment follows its header.
-pub(super) fn has_first_frame<D: Disk>(files: Files<'_, D>, number: u64) -> bool {
+pub(super) fn has_first_frame(files: Files<'_>, number: u64) -> bool {
     let mut bytes = [0; HEADER_LEN];
     let read = files.segments.reader(number).and_then(|file| file.read_exact_at(SEGMENT_HEADER_LEN, &mut bytes));
     read.is_ok() && Header::decode(&bytes).is_ok_and(|frame| frame.segment == number)

@@ -103,8 +103,8 @@ pub(crate) struct Remainder {
 
 /// A reader of one segment file.
 #[derive(Debug)]
-pub(crate) struct Scan<'a, F> {
-    file: &'a F,
+pub(crate) struct Scan<'a> {
+    file: &'a dyn DiskFile,
     len: u64,
     origin: Origin,
     /// Start of the next batch.
@@ -119,21 +119,32 @@ pub(crate) struct Scan<'a, F> {
     pub(super) unverified_below: u64,
 }
 
-impl<'a, F: DiskFile> Scan<'a, F> {
+impl<'a> Scan<'a> {
     /// Starts at the first batch.
-    pub(crate) fn new(file: &'a F, origin: Origin, first_sequence: u64) -> io::Result<Self> {
+    pub(crate) fn new(file: &'a dyn DiskFile, origin: Origin, first_sequence: u64) -> io::Result<Self> {
         Self::at(file, origin, SEGMENT_HEADER_LEN, first_sequence, WINDOW)
     }
 
     /// Starts at the batch at `offset`, whose header has the sequence number `sequence`. Reads at least `read` bytes at
     /// a time.
-    pub(crate) fn at(file: &'a F, origin: Origin, offset: u64, sequence: u64, read: usize) -> io::Result<Self> {
+    pub(crate) fn at(
+        file: &'a dyn DiskFile,
+        origin: Origin,
+        offset: u64,
+        sequence: u64,
+        read: usize,
+    ) -> io::Result<Self> {
         let len = file.len()?;
         Ok(Scan { file, len, origin, offset, sequence, window: Vec::new(), window_at: 0, read, unverified_below: 0 })
     }
 
     /// Reads the footer whose batch is at `offset`, without its tables.
-    pub(crate) fn footer(file: &'a F, origin: Origin, offset: u64, sequence: u64) -> Result<ScannedFooter, ScanError> {
+    pub(crate) fn footer(
+        file: &'a dyn DiskFile,
+        origin: Origin,
+        offset: u64,
+        sequence: u64,
+    ) -> Result<ScannedFooter, ScanError> {
         let mut scan = Self::at(file, origin, offset, sequence, FOOTER_WINDOW)?;
         let batch = scan.frame(offset, sequence)?;
         let batch_header = (batch.header.kind == Kind::BatchHeader).then(|| BatchHeader::decode(&batch.payload));

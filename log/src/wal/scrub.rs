@@ -10,7 +10,7 @@ use super::{
 use crate::{
     halt::Halt,
     id::{LogId, PartitionId},
-    world::{Disk, DiskFile as _, World},
+    world::{Disk, DiskFile as _},
 };
 use std::io;
 
@@ -32,7 +32,7 @@ impl ScrubPosition {
     }
 }
 
-impl<W: World> Wal<W> {
+impl Wal {
     /// All segments and cold files that are not deleted.
     pub(crate) fn files(&self) -> Vec<FileId> {
         self.inner.shared.files()
@@ -80,7 +80,7 @@ impl<W: World> Wal<W> {
         let file = segments.disk().open_read(&segments.path(at.file))?;
         let origin = Origin { cluster: options.cluster, node: options.node, segment: at.file.number() };
         file.evict(at.offset, STEP_BYTES);
-        let mut scan = Scan::at(&file, origin, at.offset, at.sequence, STEP_BYTES as usize)?;
+        let mut scan = Scan::at(&*file, origin, at.offset, at.sequence, STEP_BYTES as usize)?;
         let begin = at.offset;
         while at.sequence <= last && at.offset < begin + STEP_BYTES {
             let (header, _) = scan.header(at.offset, at.sequence)?;

@@ -151,16 +151,16 @@ pub(crate) fn is_unfinished(name: &str) -> bool {
 
 /// The segments and cold files of one node.
 #[derive(Debug)]
-pub(crate) struct Segments<D: Disk> {
-    disk: D,
+pub(crate) struct Segments {
+    disk: Arc<dyn Disk>,
     dir: PathBuf,
     /// Open handles, by the time of opening.
-    open: Mutex<VecDeque<(FileId, Arc<D::File>)>>,
+    open: Mutex<VecDeque<(FileId, Arc<dyn DiskFile>)>>,
 }
 
-impl<D: Disk> Segments<D> {
+impl Segments {
     /// Opens the `wal` directory of a data directory.
-    pub(crate) fn new(disk: D, data_dir: &Path) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
         Segments { disk, dir: wal_dir(data_dir), open: Mutex::default() }
     }
 
@@ -172,8 +172,8 @@ impl<D: Disk> Segments<D> {
         self.dir.parent().expect("the folder of the segments is in the data directory")
     }
 
-    pub(crate) fn disk(&self) -> &D {
-        &self.disk
+    pub(crate) fn disk(&self) -> &dyn Disk {
+        &*self.disk
     }
 
     pub(crate) fn path(&self, file: impl Into<FileId>) -> PathBuf {
@@ -190,7 +190,7 @@ impl<D: Disk> Segments<D> {
     /// The file is written and synced under a side name, renamed, and the directory synced, before a frame may be
     /// written to it. So a segment file always has a header, and a power cut cannot remove a file that has frames. If
     /// the disk has no space, nothing is left behind.
-    pub(crate) fn create(&self, header: &SegmentHeader, len: u64, first: &[&[u8]]) -> io::Result<D::File> {
+    pub(crate) fn create(&self, header: &SegmentHeader, len: u64, first: &[&[u8]]) -> io::Result<Box<dyn DiskFile>> {
         let side = self.side_path(header.number.into());
         let file = self.complete(&side, len, &[&[&header.encode()[..]], first].concat())?;
         self.name(&side, header.number.into())?;
@@ -198,7 +198,7 @@ impl<D: Disk> Segments<D> {
     }
 
     /// Creates a durable file under a side name. Removes it if the disk has no space.
-    pub(crate) fn complete(&self, side: &Path, len: u64, begin: &[&[u8]]) -> io::Result<D::File> {
+    pub(crate) fn complete(&self, side: &Path, len: u64, begin: &[&[u8]]) -> io::Result<Box<dyn DiskFile>> {
         let file = self.disk.create_new(side)?;
         let fill = || {
             file.allocate(len)?;
@@ -246,13 +246,13 @@ impl<D: Disk> Segments<D> {
     }
 
     /// Returns a handle for reading a file.
-    pub(crate) fn reader(&self, id: impl Into<FileId>) -> io::Result<Arc<D::File>> {
+    pub(crate) fn reader(&self, id: impl Into<FileId>) -> io::Result<Arc<dyn DiskFile>> {
         let id = id.into();
         let mut open = self.open.lock().expect("nothing panics while it holds the handles");
         if let Some((_, file)) = open.iter().find(|(open, _)| *open == id) {
             return Ok(file.clone());
         }
-        let file = Arc::new(self.disk.open_read(&self.path(id))?);
+        let file: Arc<dyn DiskFile> = self.disk.open_read(&self.path(id))?.into();
         if open.len() == MAX_OPEN {
             open.pop_front();
         }

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     halt::Halt,
-    world::{Disk, DiskFile, Tasks, World},
+    world::{self, Disk, DiskFile},
 };
 use std::{
     future, io,
@@ -210,7 +210,7 @@ impl Supply {
     }
 
     /// Checks the files of an earlier process and the free space. Must be called before the first segment is created.
-    pub(crate) fn open<D: Disk>(&self, segments: &Segments<D>) -> io::Result<()> {
+    pub(crate) fn open(&self, segments: &Segments) -> io::Result<()> {
         let Some(options) = self.options else { return Ok(()) };
         let (disk, dir) = (segments.disk(), segments.dir());
         let spare = check_file(disk, &dir.join(SPARE), |len| len == self.segment_bytes, true)?;
@@ -231,14 +231,14 @@ impl Supply {
     ///
     /// It tries, in this order: the spare, a new file, the same after deleting the reserve, and
     /// smaller files. It fails with an out-of-space error if none of them fits.
-    pub(crate) fn new_segment<D: Disk>(
+    pub(crate) fn new_segment(
         &self,
-        segments: &Segments<D>,
+        segments: &Segments,
         header: &SegmentHeader,
         first: &[&[u8]],
         need: u64,
         wanted: Option<u64>,
-    ) -> io::Result<(D::File, u64)> {
+    ) -> io::Result<(Box<dyn DiskFile>, u64)> {
         let least = round_up(SEGMENT_HEADER_LEN + need).max(MIN_SEGMENT_LEN);
         let mut len = wanted.unwrap_or(self.segment_bytes).max(least);
         if len == self.segment_bytes
@@ -264,12 +264,12 @@ impl Supply {
     }
 
     /// Turns the spare into the segment of `header`. `None` if there is no usable spare.
-    fn take_spare<D: Disk>(
+    fn take_spare(
         &self,
-        segments: &Segments<D>,
+        segments: &Segments,
         header: &SegmentHeader,
         first: &[&[u8]],
-    ) -> io::Result<Option<D::File>> {
+    ) -> io::Result<Option<Box<dyn DiskFile>>> {
         let _spare = self.spare.lock().expect("nothing panics while it holds the spare");
         if self.state().gauge.spare != Preallocation::Ready {
             return Ok(None);
@@ -310,7 +310,7 @@ impl Supply {
     }
 
     /// Whether this many bytes are free. Deletes a preallocated file if that is needed.
-    pub(super) fn make_room<D: Disk>(&self, segments: &Segments<D>, bytes: u64) -> io::Result<bool> {
+    pub(super) fn make_room(&self, segments: &Segments, bytes: u64) -> io::Result<bool> {
         let is_free = || bytes == 0 || self.measure(segments).free >= bytes;
         if !is_free() {
             self.release(segments)?;
@@ -319,7 +319,7 @@ impl Supply {
     }
 
     /// Deletes the reserve. Without one, deletes the spare.
-    fn release<D: Disk>(&self, segments: &Segments<D>) -> io::Result<()> {
+    fn release(&self, segments: &Segments) -> io::Result<()> {
         if segments.disk().exists(&segments.dir().join(RESERVE))? {
             remove_preallocated(segments, RESERVE)?;
             self.update(|gauge| gauge.reserve = Preallocation::NoSpace);
@@ -354,7 +354,7 @@ impl Supply {
     }
 
     /// Measures the free space, and creates missing files.
-    fn refill<D: Disk>(&self, segments: &Segments<D>, options: SupplyOptions) -> io::Result<()> {
+    fn refill(&self, segments: &Segments, options: SupplyOptions) -> io::Result<()> {
         if std::mem::take(&mut self.state().is_space_requested) {
             self.release(segments)?;
             self.state().checks_to_wait = CHECKS_AFTER_REQUEST;
@@ -381,7 +381,7 @@ impl Supply {
         Ok(())
     }
 
-    fn measure<D: Disk>(&self, segments: &Segments<D>) -> Gauge {
+    fn measure(&self, segments: &Segments) -> Gauge {
         let (disk, dir) = (segments.disk(), segments.dir());
         match disk.free_bytes(dir).and_then(|free| Ok((free, disk.total_bytes(dir)?))) {
             Ok((free, total)) => self.update(|gauge| (gauge.free, gauge.total) = (free, total)),
@@ -393,33 +393,33 @@ impl Supply {
 }
 
 /// Runs the supplier until [`Supply::end`].
-pub(crate) async fn run<W: World>(shared: Arc<Shared<W::Disk>>, ended: oneshot::Sender<()>) {
+pub(crate) async fn run(shared: Arc<Shared>, ended: oneshot::Sender<()>) {
     let Shared { supply, segments, .. } = &*shared;
     while let Some(options) = supply.options.filter(|_| !supply.state().ended) {
         let newest = shared.stats().segment;
         let looked = check_writable(segments, newest).and_then(|()| supply.refill(segments, options));
         if let Err(error) = looked {
-            W::Tasks::halt(Halt::DiskFailed(format!("{}: {error}", segments.dir().display())));
+            world::halt(Halt::DiskFailed(format!("{}: {error}", segments.dir().display())));
             break;
         }
         let timer = async {
-            if !pause::<W>(CHECK_INTERVAL).await {
+            if !pause(CHECK_INTERVAL).await {
                 future::pending::<()>().await;
             }
         };
-        W::select2(pin!(supply.wake.notified()), pin!(timer)).await;
+        world::select2(pin!(supply.wake.notified()), pin!(timer)).await;
     }
     let _ = ended.send(());
 }
 
 /// Waits for some time. Returns false if the runtime has ended, which the calling thread may outlive. For that
 /// reason the timer runs in a task of its own.
-pub(crate) async fn pause<W: World>(time: Duration) -> bool {
-    W::spawn(W::sleep(time)).await.is_ok()
+pub(crate) async fn pause(time: Duration) -> bool {
+    world::spawn(world::sleep(time)).await.is_ok()
 }
 
 /// Checks that the file system is not read-only, by opening a file for writing. So an idle node notices it, too.
-fn check_writable<D: Disk>(segments: &Segments<D>, newest: u64) -> io::Result<()> {
+fn check_writable(segments: &Segments, newest: u64) -> io::Result<()> {
     match segments.disk().open(&segments.path(newest)) {
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Err(error),
         _ => Ok(()),
@@ -428,7 +428,7 @@ fn check_writable<D: Disk>(segments: &Segments<D>, newest: u64) -> io::Result<()
 
 /// Creates a file of zeros, which gets its name only when it is durable. `free` is the free space: without enough of
 /// it, nothing is tried.
-fn preallocate<D: Disk>(segments: &Segments<D>, name: &str, len: u64, free: u64) -> io::Result<Preallocation> {
+fn preallocate(segments: &Segments, name: &str, len: u64, free: u64) -> io::Result<Preallocation> {
     if free < len {
         return Ok(Preallocation::NoSpace);
     }
@@ -445,7 +445,7 @@ fn preallocate<D: Disk>(segments: &Segments<D>, name: &str, len: u64, free: u64)
     Ok(Preallocation::Ready)
 }
 
-fn remove_preallocated<D: Disk>(segments: &Segments<D>, name: &str) -> io::Result<()> {
+fn remove_preallocated(segments: &Segments, name: &str) -> io::Result<()> {
     tracing::error!(file = name, "the disk has no space left: deleting a preallocated file");
     match segments.disk().remove_file(&segments.dir().join(name)) {
         // Several threads may need the space.
@@ -456,12 +456,7 @@ fn remove_preallocated<D: Disk>(segments: &Segments<D>, name: &str) -> io::Resul
 }
 
 /// Checks a preallocated file, and removes it if it is not usable.
-fn check_file<D: Disk>(
-    disk: &D,
-    path: &Path,
-    fits: impl FnOnce(u64) -> bool,
-    unused: bool,
-) -> io::Result<Preallocation> {
+fn check_file(disk: &dyn Disk, path: &Path, fits: impl FnOnce(u64) -> bool, unused: bool) -> io::Result<Preallocation> {
     if !disk.exists(path)? {
         return Ok(Preallocation::Missing);
     }

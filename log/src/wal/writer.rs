@@ -28,9 +28,8 @@ use crate::{
     halt::Halt,
     id::{NodeId, PartitionId},
     telemetry::Timer,
-    world::{Disk, DiskFile, InstantOf, Tasks, World},
+    world::{self, Disk, DiskFile, DiskLock, Instant},
 };
-use openraft_rt::Instant;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io, mem,
@@ -46,9 +45,9 @@ use tokio::sync::{Notify, oneshot};
 const MARK_AFTER: Duration = Duration::from_millis(10);
 
 /// State that the writer shares with the handles of the WAL.
-pub(crate) struct Shared<D: Disk> {
+pub(crate) struct Shared {
     pub queue: Queue<Op>,
-    pub segments: Segments<D>,
+    pub segments: Segments,
     pub supply: Supply,
     /// All partitions that were recovered or opened.
     pub partitions: Mutex<BTreeMap<PartitionId, Arc<Core>>>,
@@ -69,12 +68,12 @@ pub(crate) struct Shared<D: Disk> {
     /// Bytes left for entries in the current segment.
     pub room: AtomicU64,
     /// Lock of the data directory, released when the writer, the supplier and the cleaner have ended.
-    pub lock: Mutex<Option<Arc<D::Lock>>>,
+    pub lock: Mutex<Option<Arc<Box<dyn DiskLock>>>>,
 }
 
-impl<D: Disk> Shared<D> {
+impl Shared {
     /// The files, for reading.
-    pub(crate) fn owned_by(&self, options: &WalOptions) -> Files<'_, D> {
+    pub(crate) fn owned_by(&self, options: &WalOptions) -> Files<'_> {
         Files { segments: &self.segments, tables: &self.tables, cluster: options.cluster, node: options.node }
     }
 
@@ -114,7 +113,7 @@ impl<D: Disk> Shared<D> {
         self.partitions.lock().expect("nothing panics while it holds the partitions")
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Arc<D::Lock>>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Arc<Box<dyn DiskLock>>>> {
         self.lock.lock().expect("nothing panics while it holds the lock")
     }
 }
@@ -133,13 +132,13 @@ impl From<io::Error> for WriterError {
 }
 
 /// The writer of a node.
-pub(crate) struct Writer<W: World> {
-    pub shared: Arc<Shared<W::Disk>>,
+pub(crate) struct Writer {
+    pub shared: Arc<Shared>,
     pub commit_bytes: u64,
     /// Measures how long the disk has been busy.
-    pub disk_timer: Arc<DiskTimer<W>>,
+    pub disk_timer: Arc<DiskTimer>,
     /// The current segment.
-    pub file: <W::Disk as Disk>::File,
+    pub file: Box<dyn DiskFile>,
     /// Length of the current segment in bytes.
     pub capacity: u64,
     pub tail: Tail,
@@ -148,7 +147,7 @@ pub(crate) struct Writer<W: World> {
     /// Frames of the next batch. `waiting` has its callbacks.
     pub batch: Vec<Frame>,
     pub waiting: Vec<super::batch::Callback>,
-    pub idle: IdleState<W>,
+    pub idle: IdleState,
 }
 
 /// Whether the current segment accepts another batch.
@@ -162,26 +161,21 @@ pub(crate) enum SegmentState {
 }
 
 /// Controls when an idle writer writes a mark.
-pub(crate) struct IdleState<W: World> {
+#[derive(Default)]
+pub(crate) struct IdleState {
     /// When the last batch became durable; `None` if a mark followed it. The timer reads it, too.
-    unmarked: Arc<Mutex<Option<InstantOf<W>>>>,
+    unmarked: Arc<Mutex<Option<Instant>>>,
     /// Whether the timer is running. There is one at a time. It wakes the writer only when a mark is due.
     alarm: bool,
 }
 
-impl<W: World> Default for IdleState<W> {
-    fn default() -> Self {
-        IdleState { unmarked: Arc::default(), alarm: false }
-    }
-}
-
 /// Time until a mark is due. `None`: nothing was written since the last one.
-fn time_to_mark<W: World>(unmarked: &Mutex<Option<InstantOf<W>>>) -> Option<Duration> {
+fn time_to_mark(unmarked: &Mutex<Option<Instant>>) -> Option<Duration> {
     let since = *unmarked.lock().expect("nothing panics while it holds the time");
     since.map(|since| MARK_AFTER.saturating_sub(since.elapsed()))
 }
 
-impl<W: World> Writer<W> {
+impl Writer {
     /// Runs until the queue is closed and empty, or until the disk fails. `helpers` report the end of the other threads.
     pub(crate) async fn run(mut self, helpers: [oneshot::Receiver<()>; 2], stopped: oneshot::Sender<()>) {
         self.publish_room();
@@ -191,7 +185,7 @@ impl<W: World> Writer<W> {
             Err(WriterError::NoRoom(error)) => self.fail(&error),
             Err(WriterError::Failed(error)) => {
                 self.fail(&error);
-                W::Tasks::halt(Halt::DiskFailed(format!(
+                world::halt(Halt::DiskFailed(format!(
                     "{}: {error}",
                     self.shared.segments.path(self.tail.at.segment).display()
                 )));
@@ -282,7 +276,7 @@ impl<W: World> Writer<W> {
         let encoded = EncodedBatch::new(&self.batch, &mut self.tail);
         self.file.write_all_at(at, &encoded.pieces())?;
 
-        let began = W::now();
+        let began = Instant::now();
         self.file.sync_data().await?;
         let took = began.elapsed();
 
@@ -365,7 +359,7 @@ impl<W: World> Writer<W> {
             return Ok(());
         }
 
-        let Some(left) = time_to_mark::<W>(&self.idle.unmarked) else { return Ok(()) };
+        let Some(left) = time_to_mark(&self.idle.unmarked) else { return Ok(()) };
         if left.is_zero() {
             return self.mark().await;
         }
@@ -374,11 +368,11 @@ impl<W: World> Writer<W> {
         let shared = self.shared.clone();
         let unmarked = self.idle.unmarked.clone();
         // Run the timer in a task, because the writer's thread may outlive the runtime.
-        drop(W::spawn(async move {
-            while let Some(left) = time_to_mark::<W>(&unmarked)
+        drop(world::spawn(async move {
+            while let Some(left) = time_to_mark(&unmarked)
                 && !left.is_zero()
             {
-                W::sleep(left).await;
+                world::sleep(left).await;
             }
             // If the queue is closed, the writer is about to end.
             drop(shared.queue.push(Op::Alarm, Urgency::Now));

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// A wall clock. It may jump in either direction; callers that need order take the maximum with the last value they
 /// saw.
-pub trait Clock: Clone + fmt::Debug + Send + Sync + 'static {
+pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Reads the clock.
     fn now(&self) -> Timestamp;
 }

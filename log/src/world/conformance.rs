@@ -2,6 +2,7 @@
 use super::{
     Connection, Direction, Disk, DiskFile, Net, NetError, Pair, Purpose, StoreChange, Tree, TunnelEnd, ViewStore, Views,
 };
+use crate::refusals::ConnectionAudit;
 use corduroy_proto::{
     packet::MAX_ELEMENTS,
     v1::{Packet, PeerMessage, Refused, peer_message::Body},
@@ -21,13 +22,13 @@ pub(crate) fn packet(text: &str) -> Packet {
 }
 
 /// The contract of [`Disk`] and [`DiskFile`], except for behavior after a crash. `root` exists and is empty.
-pub(crate) async fn disk<D: Disk>(disk: &D, root: &Path) {
+pub(crate) async fn disk(disk: &dyn Disk, root: &Path) {
     names(disk, root);
     bytes(disk, root).await;
     locks(disk, root);
 }
 
-fn names<D: Disk>(disk: &D, root: &Path) {
+fn names(disk: &dyn Disk, root: &Path) {
     let (dir, a, b) = (root.join("x/names"), root.join("x/names/a"), root.join("x/names/b"));
     disk.create_dir_all(&dir).unwrap();
     disk.create_dir_all(&dir).unwrap();
@@ -50,7 +51,7 @@ fn names<D: Disk>(disk: &D, root: &Path) {
     assert!(0 < free && free <= total, "{free} of {total} bytes are free");
 }
 
-async fn bytes<D: Disk>(disk: &D, root: &Path) {
+async fn bytes(disk: &dyn Disk, root: &Path) {
     let path = root.join("bytes");
     let file = disk.create_new(&path).unwrap();
     // More buffers than one system call takes, some of them empty.
@@ -82,7 +83,7 @@ async fn bytes<D: Disk>(disk: &D, root: &Path) {
     assert_eq!(rest, [expected[0], 0], "truncated bytes do not come back");
 }
 
-fn locks<D: Disk>(disk: &D, root: &Path) {
+fn locks(disk: &dyn Disk, root: &Path) {
     let path = root.join("lock");
     let held = disk.lock(&path).unwrap();
     assert_eq!(disk.lock(&path).unwrap_err().kind(), io::ErrorKind::WouldBlock);
@@ -92,11 +93,11 @@ fn locks<D: Disk>(disk: &D, root: &Path) {
 
 /// The contract of [`Net`] between two healthy nodes: the caller is node 1, and the callee is node 2. Nothing listens
 /// at `address` yet. `proves_nodes`: whether connections prove which node is at the other end.
-pub(crate) async fn net<N: Net>(caller: &N, callee: &N, address: &str, proves_nodes: bool) {
+pub(crate) async fn net(caller: &dyn Net, callee: &dyn Net, address: &str, proves_nodes: bool) {
     let refused = caller.connect(2, address, Purpose::Bulk).await.unwrap_err();
     assert!(matches!(&refused, NetError::Refused(why) if why.contains(address)), "{refused}");
-    let mut calls = callee.listen(address).await.unwrap();
-    assert_eq!(callee.listen(address).await.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    let mut calls = callee.listen(address, ConnectionAudit::default()).await.unwrap();
+    assert_eq!(callee.listen(address, ConnectionAudit::default()).await.unwrap_err().kind(), io::ErrorKind::AddrInUse);
 
     let mut near = caller.connect(2, address, Purpose::Consensus).await.unwrap();
     let mut far = calls.recv().await.unwrap();
@@ -142,7 +143,7 @@ pub(crate) async fn net<N: Net>(caller: &N, callee: &N, address: &str, proves_no
 }
 
 /// Checks that new connections are refused after the listener was dropped, while accepted ones continue.
-async fn check_refused<N: Net>(caller: &N, address: &str) {
+async fn check_refused(caller: &dyn Net, address: &str) {
     const ATTEMPTS: u32 = 10_000;
     for _ in 0..ATTEMPTS {
         // A task closes the listener. Until then a connection may be accepted, or lost at once.
@@ -177,7 +178,7 @@ async fn check_closed(mut connection: Connection) {
 }
 
 /// The contract of [`Views`] and [`ViewStore`], except for behavior after a crash. `root` is empty.
-pub(crate) fn views<V: Views>(views: &V, root: &Path) {
+pub(crate) fn views(views: &dyn Views, root: &Path) {
     let (dir, a, b) = (root.join("views"), root.join("views/a"), root.join("views/b"));
     assert_eq!(views.list(&dir), Ok(Vec::new()), "no store exists yet");
     assert!(views.open(&a, CACHE).is_err(), "the store does not exist");
@@ -186,22 +187,22 @@ pub(crate) fn views<V: Views>(views: &V, root: &Path) {
     let mut store = views.create(&a, CACHE).unwrap();
     assert!(views.create(&a, CACHE).is_err(), "the store exists already");
     assert!(views.rename(&b, &a).is_err(), "the source does not exist");
-    check_ranges(&mut store, false);
-    check_ranges(&mut store, true);
-    check_batches(&mut store);
-    check_many_changes(&mut store);
-    let before = everything(&store);
+    check_ranges(&mut *store, false);
+    check_ranges(&mut *store, true);
+    check_batches(&mut *store);
+    check_many_changes(&mut *store);
+    let before = everything(&*store);
     store.flush().unwrap();
     store.close().unwrap();
 
     let store = views.open(&a, CACHE).unwrap();
-    assert_eq!(everything(&store), before, "a closed store keeps its contents");
+    assert_eq!(everything(&*store), before, "a closed store keeps its contents");
     store.close().unwrap();
     views.rename(&a, &b).unwrap();
     assert_eq!(views.list(&dir), Ok(vec!["b".to_owned()]));
     assert!(views.open(&a, CACHE).is_err(), "it was renamed");
     let store = views.open(&b, CACHE).unwrap();
-    assert_eq!(everything(&store), before);
+    assert_eq!(everything(&*store), before);
     drop(store);
     drop(views.create(&a, CACHE).unwrap());
     assert!(views.rename(&a, &b).is_err(), "the name is taken");
@@ -209,7 +210,7 @@ pub(crate) fn views<V: Views>(views: &V, root: &Path) {
     views.remove(&b).unwrap();
     assert_eq!(views.list(&dir), Ok(Vec::new()));
     let again = views.create(&b, CACHE).unwrap();
-    assert_eq!(everything(&again), [], "a removed store does not come back");
+    assert_eq!(everything(&*again), [], "a removed store does not come back");
 }
 
 const CACHE: u64 = 1 << 20;
@@ -218,13 +219,13 @@ fn put(tree: Tree, key: &[u8], value: &[u8]) -> StoreChange {
     StoreChange { tree, key: key.to_vec(), value: Some(value.to_vec()) }
 }
 
-fn everything<S: ViewStore>(store: &S) -> Vec<Pair> {
+fn everything(store: &dyn ViewStore) -> Vec<Pair> {
     let all = (Bound::Unbounded, Bound::Unbounded);
     let pairs = |tree: &Tree| store.range(tree, all, Direction::Ascending, usize::MAX).unwrap();
     ["a", "ab", "b", "many"].iter().flat_map(pairs).collect()
 }
 
-fn check_ranges<S: ViewStore>(store: &mut S, is_flushed: bool) {
+fn check_ranges(store: &mut dyn ViewStore, is_flushed: bool) {
     // Keys that collide or change order in a careless encoding.
     let keys: [&[u8]; 6] = [b"", b"\0", b"b", b"b\0", b"c", b"\xff\xff"];
     let batch =
@@ -259,7 +260,7 @@ fn check_ranges<S: ViewStore>(store: &mut S, is_flushed: bool) {
     assert_eq!(store.get("b", b"b"), Ok(None), "another tree");
 }
 
-fn check_batches<S: ViewStore>(store: &mut S) {
+fn check_batches(store: &mut dyn ViewStore) {
     let gone = StoreChange { tree: "a", key: b"b".to_vec(), value: None };
     let twice = [put("b", b"x", b"first"), put("b", b"x", &[7; 5000]), put("a", b"c", b"new"), gone];
     store.apply(twice.to_vec()).unwrap();
@@ -271,7 +272,7 @@ fn check_batches<S: ViewStore>(store: &mut S) {
 
 /// Compares a store with a map after each of many batches. Their keys are next to each other or far apart, and some
 /// values are large. The last batches only remove keys.
-fn check_many_changes<S: ViewStore>(store: &mut S) {
+fn check_many_changes(store: &mut dyn ViewStore) {
     let mut expected: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     for batch in 0..90_u32 {
         let change = |nth: u32| {

@@ -1,5 +1,6 @@
 //! Files and directories, with the durability rules of POSIX and nothing stronger.
-use std::{fmt, future::Future, io, path::Path};
+use futures::future::BoxFuture;
+use std::{fmt, io, path::Path};
 
 /// A directory tree.
 ///
@@ -7,12 +8,7 @@ use std::{fmt, future::Future, io, path::Path};
 /// a rename or a removal only after [`Disk::sync_dir`] of its directory; a directory only after a sync of its parent.
 /// After a failed write or sync, everything written since the last successful sync is in an unknown state: the caller
 /// halts and does not retry. Interrupted and short writes are not errors: implementations continue at the right offset.
-pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
-    /// An open file.
-    type File: DiskFile;
-    /// A lock on a directory; released when dropped or when the process ends.
-    type Lock: Send + Sync + fmt::Debug + 'static;
-
+pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// Creates a directory and its missing ancestors, mode 0700, each synced into its parent.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// The names in a directory, sorted. Bytes that are not UTF-8 are replaced.
@@ -20,11 +16,11 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
     /// Whether a file or directory of that name exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// Creates a file, mode 0600, open for reading and writing. Fails with `AlreadyExists`.
-    fn create_new(&self, path: &Path) -> io::Result<Self::File>;
+    fn create_new(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
     /// Opens an existing file for reading and writing.
-    fn open(&self, path: &Path) -> io::Result<Self::File>;
+    fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
     /// Opens an existing file for reading only.
-    fn open_read(&self, path: &Path) -> io::Result<Self::File>;
+    fn open_read(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
     /// Replaces `to` by `from`, atomically as far as readers are concerned.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
@@ -32,12 +28,15 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Takes the exclusive lock on `path` (created when missing). Fails with `WouldBlock` when another process has it.
-    fn lock(&self, path: &Path) -> io::Result<Self::Lock>;
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
     /// Bytes free for this process in the file system of `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
     /// Approximate size of that file system as far as this process could use it; [`Disk::free_bytes`] is a part of it.
     fn total_bytes(&self, path: &Path) -> io::Result<u64>;
 }
+
+/// A lock on a directory. It is released when it is dropped, or when the process ends.
+pub trait DiskLock: fmt::Debug + Send + Sync + 'static {}
 
 /// An open file. Positions are bytes from its start.
 #[allow(clippy::len_without_is_empty, reason = "no caller asks whether a file is empty")]
@@ -56,7 +55,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     fn truncate(&self, len: u64) -> io::Result<()>;
     /// Makes all data written before the call durable. It is async because it is slow: the real world blocks inside the
     /// future, which is polled on the WAL's own thread, and the simulated world sleeps.
-    fn sync_data(&self) -> impl Future<Output = io::Result<()>> + Send;
+    fn sync_data(&self) -> BoxFuture<'_, io::Result<()>>;
     /// Like `sync_data`, but includes the file's metadata. Blocks; used when files are created and rotated.
     fn sync_all(&self) -> io::Result<()>;
 }

@@ -1,9 +1,9 @@
 //! Connections between nodes, at the level of packets.
-use crate::id::NodeId;
+use crate::{id::NodeId, refusals::ConnectionAudit};
 use bytes::Bytes;
 use corduroy_proto::v1::{Packet, PeerMessage, peer_message::Body};
-use futures::stream::BoxStream;
-use std::{fmt, future::Future, io};
+use futures::{future::BoxFuture, stream::BoxStream};
+use std::{fmt, io};
 use tokio::sync::mpsc;
 
 /// The purpose of a connection. Each purpose has its own connections, so that entries never delay votes.
@@ -76,7 +76,7 @@ pub(crate) fn tunnel_bytes(packet: Packet) -> impl Iterator<Item = Bytes> {
 }
 
 /// Opens and accepts connections between nodes.
-pub trait Net: Clone + fmt::Debug + Send + Sync + 'static {
+pub trait Net: fmt::Debug + Send + Sync + 'static {
     /// Opens a connection to a node, which listens at `address` (host:port in the real world). `node` 0: to any node of
     /// the cluster, or one that is about to join it.
     ///
@@ -84,21 +84,22 @@ pub trait Net: Clone + fmt::Debug + Send + Sync + 'static {
     /// process listens. It is another one if the listener is busy or paused, if nothing responds, or if the process
     /// there does not prove to be a node. If another node listens there, the connection may fail or open: callers check
     /// [`Connection::peer`].
-    fn connect(
-        &self,
+    fn connect<'a>(
+        &'a self,
         node: NodeId,
-        address: &str,
+        address: &'a str,
         purpose: Purpose,
-    ) -> impl Future<Output = Result<Connection, NetError>> + Send;
+    ) -> BoxFuture<'a, Result<Connection, NetError>>;
     /// Opens a connection inside of `carrier`, whose `tunnel` messages a third node passes on.
     ///
     /// **Contract.** The ends prove themselves to each other as on a direct connection. If this world encrypts, the third node can
     /// neither read nor change packets. The tunnel ends with its carrier, and closes it. This call has no time limit.
-    fn open_tunnel(
-        &self,
-        carrier: Connection,
-        end: TunnelEnd,
-    ) -> impl Future<Output = Result<Connection, NetError>> + Send;
-    /// Listens at `address`. Accepted connections come out of the channel; dropping it stops listening.
-    fn listen(&self, address: &str) -> impl Future<Output = io::Result<mpsc::Receiver<Connection>>> + Send;
+    fn open_tunnel(&self, carrier: Connection, end: TunnelEnd) -> BoxFuture<'_, Result<Connection, NetError>>;
+    /// Listens at `address`. Accepted connections come out of the channel; dropping it stops listening. Connections that are refused
+    /// because they prove no node are reported to `audit`.
+    fn listen<'a>(
+        &'a self,
+        address: &'a str,
+        audit: ConnectionAudit,
+    ) -> BoxFuture<'a, io::Result<mpsc::Receiver<Connection>>>;
 }

@@ -2,7 +2,7 @@
 use std::fmt;
 
 /// A source of random bits. In the simulated world the bits depend only on the seed and the node.
-pub trait Rng: Clone + fmt::Debug + Send + Sync + 'static {
+pub trait Rng: fmt::Debug + Send + Sync + 'static {
     /// The next 64 bits.
     fn next_u64(&self) -> u64;
 

@@ -48,17 +48,14 @@ pub struct StoreChange {
 /// opening. Without a crash these hold: batches are atomic and visible at once, keys are ordered, and a closed store
 /// keeps its contents. No method panics: implementations catch the panics of what they use. Every call may block, so
 /// callers run on a thread of their own.
-pub trait Views: Clone + fmt::Debug + Send + Sync + 'static {
-    /// An open store.
-    type Store: ViewStore;
-
+pub trait Views: fmt::Debug + Send + Sync + 'static {
     /// The names in a directory, sorted; none where the directory is missing.
     fn list(&self, dir: &Path) -> Result<Vec<String>, StoreError>;
     /// Creates an empty store and its parent directories. Fails if the path exists. The store may use `cache_bytes` of
     /// memory as a read cache.
-    fn create(&self, path: &Path, cache_bytes: u64) -> Result<Self::Store, StoreError>;
+    fn create(&self, path: &Path, cache_bytes: u64) -> Result<Box<dyn ViewStore>, StoreError>;
     /// Opens a store. Fails if it does not exist or is open already.
-    fn open(&self, path: &Path, cache_bytes: u64) -> Result<Self::Store, StoreError>;
+    fn open(&self, path: &Path, cache_bytes: u64) -> Result<Box<dyn ViewStore>, StoreError>;
     /// Renames a store that is not open. Fails if the new name is taken.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), StoreError>;
     /// Removes a store, or what is left of one. Succeeds if nothing exists.
@@ -82,7 +79,5 @@ pub trait ViewStore: fmt::Debug + Send + 'static {
     /// Hands all applied changes to the operating system, so that they survive a kill of the process.
     fn flush(&mut self) -> Result<(), StoreError>;
     /// Flushes and closes the store. When this returns, it may be renamed, removed or opened again.
-    fn close(self) -> Result<(), StoreError>
-    where
-        Self: Sized;
+    fn close(self: Box<Self>) -> Result<(), StoreError>;
 }

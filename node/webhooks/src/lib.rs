@@ -41,16 +41,14 @@ pub mod metrics {
 pub mod testing {
     use crate::calls::effects::Functions;
     pub use crate::calls::{Transport, WebhookRequest, WebhookResponse};
-    use corduroy_log::testing::SimWorld;
     use corduroy_runtime::Registry;
     use std::sync::Arc;
 
     /// Adds the functions of the webhook service's effects to a simulated node. `transport` receives the calls.
-    pub fn call_webhooks(node: Registry<SimWorld>, transport: Transport) -> Registry<SimWorld> {
+    pub fn call_webhooks(node: Registry, transport: Transport) -> Registry {
         let reads = Arc::new(Functions::new(transport, Vec::new()));
         let calls = reads.clone();
-        node.effect(async move |job| reads.read::<SimWorld>(job).await)
-            .effect(async move |job| calls.call::<SimWorld>(job).await)
+        node.effect(async move |job| reads.read(job).await).effect(async move |job| calls.call(job).await)
     }
 }
 

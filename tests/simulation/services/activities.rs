@@ -1,5 +1,4 @@
 //! The activity service around midnight, and with a type that is not counted yet.
-use corduroy_log::testing::SimWorld;
 use corduroy_proto::runtime::query_call;
 use corduroy_runtime::{
     Registry,
@@ -23,7 +22,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Starts three simulated nodes that take orders and count them. Cancelled orders are counted only by nodes that start
 /// while `count_cancelled` is true.
 async fn start_cluster(sim: &ServiceSim, count_cancelled: Arc<AtomicBool>) -> SimServices {
-    sim.cluster(3, move |node: Registry<SimWorld>| {
+    sim.cluster(3, move |node: Registry| {
         let mut settings = Settings::default();
         if !count_cancelled.load(Relaxed) {
             settings.activity_types.retain(|code| code != "ORDER_CANCELLED");
@@ -108,9 +107,8 @@ fn activity_counts_on_the_day_of_the_event() {
 /// Log time at which an order was placed, which is its date by default. Microseconds since 1970.
 async fn log_time(shop: &SimServices, order: &str) -> u64 {
     let order = order.to_owned();
-    let found = shop.on(1, async move |services: Services<SimWorld>| {
-        services.get::<Order>(&order, Consistency::Linearizable).await
-    });
+    let found =
+        shop.on(1, async move |services: Services| services.get::<Order>(&order, Consistency::Linearizable).await);
     match found.await.unwrap().unwrap().value.unwrap().state.unwrap() {
         pb::state::State::Order(order) => order.order_date,
         pb::state::State::Alias(_) => unreachable!("it is an order"),
@@ -151,7 +149,7 @@ fn uncounted_activity_type_is_retried_and_counts_on_its_own_day() {
             for (letter, _) in &letters {
                 let id = shop.id();
                 let letter = *letter;
-                let redriven = shop.on(1, async move |services: Services<SimWorld>| {
+                let redriven = shop.on(1, async move |services: Services| {
                     services.redrive("activity", 0, letter, &CommandOptions::new(id)).await
                 });
                 redriven.await.unwrap().unwrap();
@@ -166,7 +164,7 @@ fn uncounted_activity_type_is_retried_and_counts_on_its_own_day() {
 /// Ids and errors of the activity service's dead letters.
 async fn dead_letters(shop: &SimServices) -> Vec<(u64, String)> {
     shop.rest().await;
-    let reply = shop.on(2, async |services: Services<SimWorld>| {
+    let reply = shop.on(2, async |services: Services| {
         services.query("activity", 0, query_call::What::Letters(true), Consistency::Linearizable).await
     });
     let letters = reply.await.unwrap().unwrap().value.letters;

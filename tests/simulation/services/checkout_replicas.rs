@@ -3,10 +3,7 @@
 mod customers;
 mod lists;
 
-use corduroy_log::{
-    Consistency,
-    testing::{SimTasks, SimWorld, rounds},
-};
+use corduroy_log::{Consistency, testing::rounds, world};
 use corduroy_proto::runtime::query_call;
 use corduroy_runtime::{
     Registry,
@@ -35,7 +32,7 @@ fn order_lists_have_every_acknowledged_order_after_failovers() {
             create_accounts_and_items(&shop, 60, 25).await.unwrap();
             let customers = Customers::default();
             let tasks = customers.start(&shop);
-            let reader = SimTasks::spawn(lists::read_lists(shop.clone(), customers.clone()));
+            let reader = world::spawn(lists::read_lists(shop.clone(), customers.clone()));
             for round in 0..4 {
                 sim.sleep(300 * MS).await;
                 let leader = shop.leader::<Order>(&format!("order-{round}")).await;
@@ -72,7 +69,7 @@ fn has_checkpoints(shop: &SimServices, node: u64) -> bool {
 
 /// Counts the dead letters, blocked inputs and timers that a node has in the services of the checkout.
 async fn count_pending(shop: &SimServices, node: u64) -> (usize, usize, usize) {
-    let ask = async |services: Services<SimWorld>| {
+    let ask = async |services: Services| {
         let mut letters = 0;
         let mut parked = 0;
         let mut timers = 0;
@@ -108,7 +105,7 @@ fn state_from_checkpoint_and_log_tail_equals_full_replay() {
                 config.timing.checkpoint_interval = if config.node == 3 { 3_600 * SECOND } else { SECOND };
             };
             let capacity = (seed_number % 2 == 1).then_some(50);
-            let aged = move |node: Registry<SimWorld>| {
+            let aged = move |node: Registry| {
                 let services = ["order", "payment", "stock", "delivery", "activity", "account"];
                 checkout_services(services.iter().fold(node, |node, service| node.max_age(service, 200 * MS)), capacity)
             };

@@ -2,10 +2,7 @@
 //! event of another service takes effect once, every timer fires once, and all replicas have the same state.
 use super::checkouts::run_seeds;
 use bytes::Bytes;
-use corduroy_log::{
-    AccessGrant, Calls, CommandBatch, Halt, NewRecord, NewTopic, NodeId,
-    testing::{SimCluster, SimWorld},
-};
+use corduroy_log::{AccessGrant, Calls, CommandBatch, Halt, NewRecord, NewTopic, NodeId, testing::SimCluster};
 use corduroy_proto::runtime::{self as pb, DeadLetter, query_call::What};
 use corduroy_runtime::{
     calls::{CommandError, CommandOptions, Services},
@@ -67,7 +64,7 @@ fn failing_command_becomes_dead_letter_and_waits_for_operator() {
             shop.restart(leader).await;
             shop.ready().await;
             shop.rest().await;
-            let letters = shop.on(1, async |services: Services<SimWorld>| {
+            let letters = shop.on(1, async |services: Services| {
                 let mut found = Vec::new();
                 for partition in 0..2 {
                     let what = corduroy_proto::runtime::query_call::What::Letters(true);
@@ -84,7 +81,7 @@ fn failing_command_becomes_dead_letter_and_waits_for_operator() {
             for (partition, letter) in letters {
                 assert_eq!(letter.reason, "fault");
                 let (redrive, discard, again) = (shop.id(), shop.id(), shop.id());
-                let settled = shop.on(2, async move |services: Services<SimWorld>| {
+                let settled = shop.on(2, async move |services: Services| {
                     let options = |id: CommandId| CommandOptions::new(id);
                     let redriven = services.redrive("till", partition, letter.id, &options(redrive)).await;
                     let discarded = services.discard("till", partition, letter.id, "wrong", &options(discard)).await;
@@ -111,7 +108,7 @@ fn failing_command_becomes_dead_letter_and_waits_for_operator() {
 fn dead_letter_beyond_the_list_limit_can_be_read_by_its_id() {
     ServiceSim::seed(1).run(async |sim| {
         let shop = shop(sim).await;
-        let looked = shop.on(1, async |services: Services<SimWorld>| {
+        let looked = shop.on(1, async |services: Services| {
             let wrong = async || {
                 let options = CommandOptions::new(services.new_id());
                 services.command::<Till>("till-1", &Pay { amount: POISON }, &options).await.is_err()
@@ -150,7 +147,7 @@ fn command_without_quorum_is_answered_within_four_seconds() {
                     // Sent at intervals, so that each command is in a batch of its own.
                     sim.sleep(Duration::from_millis(10) * turn).await;
                     let began = sim.world().elapsed();
-                    let answered = shop.on(leader, async move |services: Services<SimWorld>| {
+                    let answered = shop.on(leader, async move |services: Services| {
                         services.command::<Till>("till-1", &Pay { amount: 1 }, &CommandOptions::new(id)).await
                     });
                     (answered.await.unwrap(), sim.world().elapsed() - began)
@@ -199,7 +196,7 @@ fn command_is_sent_again_when_next_leader_is_elected_late() {
             let id = shop.id();
             let asked = async {
                 let began = sim.world().elapsed();
-                let answer = shop.on(caller, async move |services: Services<SimWorld>| {
+                let answer = shop.on(caller, async move |services: Services| {
                     services.command::<Till>("till-1", &Pay { amount: 1 }, &CommandOptions::new(id)).await
                 });
                 (answer.await.unwrap(), sim.world().elapsed() - began)
@@ -239,7 +236,7 @@ fn commands_and_reads_wait_for_a_slow_election() {
             shop.kill(leader);
             sim.sleep(100 * MS).await;
             let id = shop.id();
-            let asked = shop.on(caller, async move |services: Services<SimWorld>| {
+            let asked = shop.on(caller, async move |services: Services| {
                 let pay = Pay { amount: 1 };
                 let options = CommandOptions::new(id);
                 let paid = services.command::<Till>("till-1", &pay, &options);
@@ -290,7 +287,7 @@ fn pay_at_leader_without_followers(seed: u64, election: Duration) -> usize {
             let (shop, id) = (&shop, shop.id());
             async move {
                 sim.sleep(turn * MS).await;
-                let answer = shop.on(caller, async move |services: Services<SimWorld>| {
+                let answer = shop.on(caller, async move |services: Services| {
                     services.command::<Till>("till-1", &Pay { amount: 1 }, &CommandOptions::new(id)).await
                 });
                 answer.await.unwrap()
@@ -312,7 +309,7 @@ fn command_in_flight_is_answered_when_its_leader_starts_again() {
         let pay = async |turn: u32| {
             sim.sleep(turn * 5 * MS).await;
             let id = shop.id();
-            let answer = shop.on(leader, async move |services: Services<SimWorld>| {
+            let answer = shop.on(leader, async move |services: Services| {
                 services.command::<Till>("till-1", &Pay { amount: 1 }, &CommandOptions::new(id)).await
             });
             answer.await.unwrap().unwrap().replayed
@@ -377,9 +374,8 @@ fn command_has_unknown_outcome_if_its_topic_is_deleted() {
     ServiceSim::seed(1).run(async |sim| {
         let cluster = sim.cluster(3, |node| node.service(Silent)).await;
         let id = cluster.id();
-        let asked = cluster.on(1, async move |services: Services<SimWorld>| {
-            services.command::<Silent>("a", &1, &CommandOptions::new(id)).await
-        });
+        let asked = cluster
+            .on(1, async move |services: Services| services.command::<Silent>("a", &1, &CommandOptions::new(id)).await);
         let deleted = async {
             sim.sleep(SECOND).await;
             cluster.logs().on(1, async |log| log.delete_topic(Silent::NAME).await).await
@@ -399,7 +395,7 @@ fn service_without_events_asks_next_replica_after_backoff() {
             let carried = |config: &mut corduroy_log::Config| {
                 config.services = vec![if config.node == 4 { "ledger" } else { "till" }.to_owned()];
             };
-            let services = move |node: corduroy_runtime::Registry<SimWorld>| {
+            let services = move |node: corduroy_runtime::Registry| {
                 let listed_nodes = [("ledger".into(), 1)].into();
                 node.service(Till).service(Ledger).config(ServiceConfig {
                     backoff,
@@ -483,7 +479,7 @@ fn full_disk_is_reported_and_earlier_answers_are_repeated() {
         let pay = async |id: CommandId, amount: u64| {
             let options = CommandOptions { is_client_key: true, ..CommandOptions::new(id) };
             let pay =
-                async move |services: Services<_>| services.command::<Till>("till-1", &Pay { amount }, &options).await;
+                async move |services: Services| services.command::<Till>("till-1", &Pay { amount }, &options).await;
             shop.on(1, pay).await.unwrap()
         };
         let deadline = world.elapsed() + 30 * SECOND;
@@ -518,7 +514,7 @@ fn repeated_answer_has_no_offset_that_may_be_lost() {
         let pay = async |id: CommandId, amount: u64, time_limit: Duration| {
             let options = CommandOptions { is_client_key: true, timeout: time_limit, ..CommandOptions::new(id) };
             let pay =
-                async move |services: Services<_>| services.command::<Till>("till-1", &Pay { amount }, &options).await;
+                async move |services: Services| services.command::<Till>("till-1", &Pay { amount }, &options).await;
             shop.on(leader, pay).await.unwrap()
         };
         let lost = pay(shop.id(), 6, 50 * MS).await;
@@ -531,7 +527,7 @@ fn repeated_answer_has_no_offset_that_may_be_lost() {
         shop.rest().await;
         for node in 1..=3 {
             let seen = Consistency::Session(repeated.positions[0].offset);
-            let look = async move |services: Services<_>| services.get::<Till>("till-1", seen).await;
+            let look = async move |services: Services| services.get::<Till>("till-1", seen).await;
             assert_eq!(shop.on(node, look).await.unwrap().unwrap().value.unwrap().times, 1);
         }
     });
@@ -607,7 +603,7 @@ fn assert_batch_halts_nodes(service: &'static str, batch: CommandBatch) {
 fn leader_refuses_commands_for_which_the_principal_lacks_the_right() {
     ServiceSim::seed(1).run(async |sim| {
         let shop = shop(sim).await;
-        let granted = shop.on(2, async |services: Services<SimWorld>| {
+        let granted = shop.on(2, async |services: Services| {
             for (name, token, rule) in [("ada", 1, "write:till"), ("bob", 2, "write:orders")] {
                 let name = name.into();
                 let rules = vec![rule.into()];
@@ -618,7 +614,7 @@ fn leader_refuses_commands_for_which_the_principal_lacks_the_right() {
         granted.await.unwrap();
         let pay = async |principal: &str| {
             let options = CommandOptions { principal: Some(principal.into()), ..CommandOptions::new(shop.id()) };
-            let paying = async move |services: Services<SimWorld>| {
+            let paying = async move |services: Services| {
                 let redriven = services.redrive("till", 0, 1, &options).await;
                 (services.command::<Till>("till-1", &Pay { amount: 1 }, &options).await, redriven)
             };
@@ -635,7 +631,7 @@ fn leader_refuses_commands_for_which_the_principal_lacks_the_right() {
         let refusal = pay("bob").await.unwrap_err();
         assert!(refusal.starts_with("not-allowed: bob may not write till; it may: write orders."), "{refusal}");
 
-        let revoked = shop.on(3, async |services: Services<SimWorld>| services.log()?.revoke_access("ada").await);
+        let revoked = shop.on(3, async |services: Services| services.log()?.revoke_access("ada").await);
         assert_eq!(revoked.await, Some(Ok(true)));
         sim.sleep(SECOND).await;
         let refusal = pay("ada").await.unwrap_err();

@@ -69,7 +69,7 @@ impl Service for Bells {
 /// The state of a bell, and the log time at its leader.
 async fn bell(bells: &SimServices, key: &'static str) -> (Bell, Timestamp) {
     let node = bells.logs().running()[0];
-    let look = async move |services: Services<_>| services.get::<Bells>(key, Consistency::Linearizable).await;
+    let look = async move |services: Services| services.get::<Bells>(key, Consistency::Linearizable).await;
     let found = bells.on(node, look).await.expect("the node runs").expect("the partition has a leader");
     (found.value.unwrap_or_default(), found.time)
 }
@@ -141,7 +141,7 @@ async fn set_bell(
 ) -> Result<CommandAnswer<()>, CommandError> {
     let options =
         CommandOptions { is_client_key: true, principal: Some(who.into()), ..CommandOptions::new(CommandId([id; 16])) };
-    let ask = async move |services: Services<_>| services.command::<Bells>(key, &Set { seconds: 1 }, &options).await;
+    let ask = async move |services: Services| services.command::<Bells>(key, &Set { seconds: 1 }, &options).await;
     bells.on(1, ask).await.expect("the node runs")
 }
 
@@ -160,7 +160,7 @@ fn idempotency_key_is_kept_until_expiry_despite_full_quota() {
         for (name, token) in [("ada", 1), ("bob", 2)] {
             let rules = vec!["write:bells".into()];
             let grant = AccessGrant { name: name.into(), token_hash: [token; 32], rules, ..AccessGrant::default() };
-            let granting = async move |services: Services<_>| services.log()?.grant_access(grant).await;
+            let granting = async move |services: Services| services.log()?.grant_access(grant).await;
             bells.on(1, granting).await.expect("the node runs").expect("a majority runs");
         }
         for id in 1..=3 {
@@ -206,7 +206,7 @@ fn keys_in_tables_survive_restarts_and_each_user_has_a_quota() {
     ServiceSim::seed(4).run(async |sim| {
         let keep = StateLimits { quota: QUOTA.into(), changed_bytes: 256, ..StateLimits::default() };
         let config = ServiceConfig { keep, ..ServiceConfig::default() };
-        let services = move |node: corduroy_runtime::Registry<_>| node.service_with(Bells, 1).config(config.clone());
+        let services = move |node: corduroy_runtime::Registry| node.service_with(Bells, 1).config(config.clone());
         let bells = sim.cluster_with(3, services, |config| config.timing.checkpoint_interval = 5 * SECOND).await;
         let send = async |user: &str, id: u8| {
             let options = CommandOptions {
@@ -214,9 +214,8 @@ fn keys_in_tables_survive_restarts_and_each_user_has_a_quota() {
                 user: Some(user.into()),
                 ..CommandOptions::new(CommandId([id; 16]))
             };
-            let ask = async move |services: Services<_>| {
-                services.command::<Bells>("key", &Set { seconds: 1 }, &options).await
-            };
+            let ask =
+                async move |services: Services| services.command::<Bells>("key", &Set { seconds: 1 }, &options).await;
             bells.on(1, ask).await.expect("the node runs").map(|answer| answer.replayed)
         };
 
@@ -247,7 +246,7 @@ fn keys_in_tables_survive_restarts_and_each_user_has_a_quota() {
 /// Sends a command with an idempotency key through a node. Returns whether the key was known.
 async fn is_known(bells: &SimServices, node: NodeId, id: u8) -> bool {
     let options = CommandOptions { is_client_key: true, ..CommandOptions::new(CommandId([id; 16])) };
-    let ask = async move |services: Services<_>| services.command::<Bells>("key", &Set { seconds: 1 }, &options).await;
+    let ask = async move |services: Services| services.command::<Bells>("key", &Set { seconds: 1 }, &options).await;
     bells.on(node, ask).await.expect("the node runs").expect("the partition has a leader").replayed
 }
 
@@ -383,7 +382,7 @@ fn events_expired_during_an_outage_are_dead_letters_and_can_be_redriven() {
     ServiceSim::seed(5).run(async |sim| {
         let is_enabled = Arc::new(AtomicBool::new(false));
         let enabled = is_enabled.clone();
-        let node = move |node: corduroy_runtime::Registry<_>| match enabled.load(Ordering::Relaxed) {
+        let node = move |node: corduroy_runtime::Registry| match enabled.load(Ordering::Relaxed) {
             true => node.max_age("readers", 48 * 3600 * SECOND).service(Readers),
             false => node,
         };
@@ -402,7 +401,7 @@ fn events_expired_during_an_outage_are_dead_letters_and_can_be_redriven() {
         cluster.logs().append("news", 0, vec![news("carl"), news("ann")]).await.unwrap();
         cluster.rest().await;
 
-        let letters = cluster.on(1, async |services: Services<_>| {
+        let letters = cluster.on(1, async |services: Services| {
             let what = corduroy_proto::runtime::query_call::What::Letters(true);
             services.query("readers", 0, what, Consistency::Linearizable).await.unwrap().value
         });
@@ -416,7 +415,7 @@ fn events_expired_during_an_outage_are_dead_letters_and_can_be_redriven() {
         let counts = cluster.aggregates::<Readers>(1).await;
         assert_eq!(counts, [("carl".to_owned(), 1)].into(), "new events of ann wait behind the dead letter");
 
-        let redriven = cluster.on(2, async |services: Services<_>| {
+        let redriven = cluster.on(2, async |services: Services| {
             services.redrive("readers", 0, 1, &CommandOptions::new(CommandId([1; 16]))).await
         });
         redriven.await.unwrap().unwrap();

@@ -1,7 +1,5 @@
 //! Services whose topics have a retention, in virtual time.
-use corduroy_log::{
-    Config, Log, NewRecord, NewTopic, NodeId, Retention, RetentionDelay, testing::SimWorld, wal::Space,
-};
+use corduroy_log::{Config, Log, NewRecord, NewTopic, NodeId, Retention, RetentionDelay, wal::Space};
 use corduroy_runtime::{
     Registry,
     calls::Services,
@@ -77,7 +75,7 @@ fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
         let cluster =
             sim.cluster_with(3, move |node| node.service(Counter).config(config.clone()), small_segments).await;
         cluster.logs().create_topic(NewTopic::new(NEWS, 1)).await.unwrap();
-        let retain = async |log: Log<SimWorld>| log.set_retention(Counter::NAME, SHORT).await;
+        let retain = async |log: Log| log.set_retention(Counter::NAME, SHORT).await;
         cluster.logs().on(1, retain).await.unwrap().unwrap();
         cluster.command::<Counter>("ann", &()).await.unwrap();
         let id = cluster.id();
@@ -153,7 +151,7 @@ fn shorter_keep_frees_old_answers_on_a_low_disk_but_not_their_keys() {
     ServiceSim::seed(4).run(async |sim| {
         let config = Arc::new(Mutex::new(config::ServiceConfig::default()));
         let current = config.clone();
-        let node = move |node: Registry<_>| node.service(Counter).config(current.lock().unwrap().clone());
+        let node = move |node: Registry| node.service(Counter).config(current.lock().unwrap().clone());
         let cluster = sim.cluster_with(1, node, small_segments).await;
         cluster.logs().create_topic(NewTopic::new(NEWS, 1)).await.unwrap();
         let first = cluster.id();
@@ -187,8 +185,7 @@ fn service_catches_up_with_a_source_that_has_filled_all_disks() {
         ServiceSim::seed(nodes).run(async |sim| {
             let is_enabled = Arc::new(AtomicBool::new(true));
             let enabled = is_enabled.clone();
-            let node =
-                move |node: Registry<_>| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };
+            let node = move |node: Registry| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };
             let cluster = sim.cluster_with(nodes, node, small_segments).await;
             cluster.logs().create_topic(NewTopic::new(NEWS, 1)).await.unwrap();
             let stop = |enable| {
@@ -222,7 +219,7 @@ fn service_that_is_added_after_a_trim_says_why_it_cannot_listen() {
     ServiceSim::seed(2).run(async |sim| {
         let is_enabled = Arc::new(AtomicBool::new(false));
         let enabled = is_enabled.clone();
-        let node = move |node: Registry<_>| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };
+        let node = move |node: Registry| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };
         let cluster = sim.cluster(1, node).await;
         cluster.logs().create_topic(NewTopic { retention: SHORT, ..NewTopic::new(NEWS, 1) }).await.unwrap();
         publish(&cluster, "ann").await;
@@ -235,7 +232,7 @@ fn service_that_is_added_after_a_trim_says_why_it_cannot_listen() {
         sim.sleep(5 * SECOND).await;
         publish(&cluster, "bob").await;
         sim.sleep(20 * SECOND).await;
-        let loops = cluster.on(1, async |services: Services<_>| format!("{:?}", services.loops().status())).await;
+        let loops = cluster.on(1, async |services: Services| format!("{:?}", services.loops().status())).await;
         let why = "counter/0 cannot listen to news, because it needs all events from offset 0 on";
         assert!(loops.as_ref().unwrap().contains(why), "{loops:?}");
         assert_eq!(cluster.aggregates::<Counter>(1).await, [].into(), "it skips no event");
@@ -248,7 +245,7 @@ fn service_that_is_disabled_for_a_while_loses_no_event_and_no_state() {
     ServiceSim::seed(3).run(async |sim| {
         let is_enabled = Arc::new(AtomicBool::new(true));
         let enabled = is_enabled.clone();
-        let node = move |node: Registry<_>| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };
+        let node = move |node: Registry| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };
         let cluster = sim.cluster_with(1, node, small_segments).await;
         cluster.logs().create_topic(NewTopic { retention: SHORT, ..NewTopic::new(NEWS, 1) }).await.unwrap();
         for _ in 0..40 {
@@ -263,7 +260,7 @@ fn service_that_is_disabled_for_a_while_loses_no_event_and_no_state() {
         };
 
         restart(false).await;
-        let retain = async |log: Log<SimWorld>| log.set_retention(Counter::NAME, SHORT).await;
+        let retain = async |log: Log| log.set_retention(Counter::NAME, SHORT).await;
         cluster.logs().on(1, retain).await.unwrap().unwrap();
         publish(&cluster, "bob").await;
         sim.sleep(30 * SECOND).await;

@@ -43,12 +43,12 @@ fn discarded_dead_letter_is_gone_at_a_replica_that_lags() {
         let leader = cluster.leader::<FailingReader>("").await;
         let lagging = leader % 3 + 1;
         (1..=3).filter(|node| *node != lagging).for_each(|node| sim.world().cut(node, lagging));
-        let discard = async |services: Services<_>| {
+        let discard = async |services: Services| {
             services.discard("unable", 0, 1, "unreadable", &CommandOptions::new(CommandId([1; 16]))).await.unwrap()
         };
         let offset = cluster.on(leader, discard).await.unwrap().positions[0].offset;
 
-        let read = cluster.on(lagging, async move |services: Services<_>| {
+        let read = cluster.on(lagging, async move |services: Services| {
             services.query("unable", 0, What::Letters(true), Consistency::Session(offset)).await
         });
         let heal = async {

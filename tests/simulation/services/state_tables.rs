@@ -2,8 +2,7 @@
 //! replaced from the log.
 use corduroy_log::{
     Consistency, Halt,
-    testing::{SimDisk, SimWorld},
-    world::{Disk as _, DiskFile as _},
+    world::{Disk, DiskFile as _},
 };
 use corduroy_runtime::{
     calls::Services,
@@ -13,6 +12,7 @@ use corduroy_runtime::{
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -87,7 +87,7 @@ async fn compare(notes: &SimServices, model: &Model) {
 
 /// Reads all texts of a node. The node may halt when it reads a corrupt table.
 async fn read_all(notes: &SimServices, node: u64) {
-    let read = async |notes: Services<SimWorld>| {
+    let read = async |notes: Services| {
         for partition in 0..Notes::PARTITIONS {
             drop(notes.scan::<Notes>(partition, "", "", 1000, Consistency::Stale).await);
         }
@@ -95,12 +95,12 @@ async fn read_all(notes: &SimServices, node: u64) {
     notes.on(node, read).await;
 }
 
-fn folder(node: u64, disk: &SimDisk) -> PathBuf {
+fn folder(node: u64, disk: &Arc<dyn Disk>) -> PathBuf {
     let folders = [format!("/node-{node}/checkpoints"), "/data/checkpoints".to_owned()].map(PathBuf::from);
     folders.into_iter().find(|dir| disk.exists(dir).unwrap_or(false)).expect("a node has checkpoints")
 }
 
-fn names(disk: &SimDisk, folder: &Path, suffix: &str) -> Vec<String> {
+fn names(disk: &Arc<dyn Disk>, folder: &Path, suffix: &str) -> Vec<String> {
     disk.list(folder).unwrap().into_iter().filter(|name| name.ends_with(suffix)).collect()
 }
 

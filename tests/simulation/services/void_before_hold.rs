@@ -63,7 +63,7 @@ async fn events(shop: &SimServices, topic: &'static str, partition: u32, node: u
 fn hold_after_its_void_is_refused_and_reserves_nothing() {
     for seed in 0..6 {
         ServiceSim::seed(seed).run(async |sim| {
-            let services = |node: corduroy_runtime::Registry<_>| {
+            let services = |node: corduroy_runtime::Registry| {
                 node.service_with(ScriptedOrders, 1).service_with(Payment, 2).service_with(Stock, 2)
             };
             let checkpoints = |config: &mut corduroy_log::Config| {

@@ -2,7 +2,7 @@
 use bytes::Bytes;
 use corduroy_log::{
     Config, Consistency, KeyPage, Log, NewRecord, NewTopic, Partition, Record, Timestamp,
-    testing::{Sim, SimCluster, SimWorld, ViewDamage},
+    testing::{Sim, SimCluster, ViewDamage},
     view::*,
     world::{Direction, Pair},
 };
@@ -64,7 +64,7 @@ async fn append(cluster: &SimCluster, records: std::ops::Range<u64>, pause: Dura
     }
 }
 
-async fn records(partition: &Partition<SimWorld>, consistency: Consistency) -> Vec<Record> {
+async fn records(partition: &Partition, consistency: Consistency) -> Vec<Record> {
     let mut records: Vec<Record> = Vec::new();
     loop {
         let page = partition.read(records.len() as u64, 64 << 10, u32::MAX, consistency).await.unwrap();
@@ -76,7 +76,7 @@ async fn records(partition: &Partition<SimWorld>, consistency: Consistency) -> V
 }
 
 /// All records of a key, read in pages of `max` records.
-async fn records_of_key(partition: &Partition<SimWorld>, key: &[u8], max: u32) -> Vec<Record> {
+async fn records_of_key(partition: &Partition, key: &[u8], max: u32) -> Vec<Record> {
     let mut found: Vec<Record> = Vec::new();
     let mut next = 0;
     loop {
@@ -93,16 +93,16 @@ async fn records_of_key(partition: &Partition<SimWorld>, key: &[u8], max: u32) -
 }
 
 /// Waits until all views follow the log and none is stuck.
-async fn wait_until_following(log: &Log<SimWorld>) {
+async fn wait_until_following(log: &Log) {
     let is_ready =
         |view: &ViewStatus| view.state == ViewState::Following && view.partitions.iter().all(|p| p.trouble.is_none());
     while !log.views().iter().all(is_ready) {
-        corduroy_log::testing::SimTasks::sleep(Duration::from_millis(5)).await;
+        corduroy_log::world::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// Looks up every key and time in the log, and some others, and compares the results with the log.
-async fn check_lookups(partition: &Partition<SimWorld>) {
+async fn check_lookups(partition: &Partition) {
     let all = records(partition, Consistency::Linearizable).await;
     let mut keys: BTreeMap<Bytes, Vec<Record>> = BTreeMap::from([(Bytes::from("unused"), Vec::new())]);
     for record in &all {
@@ -123,7 +123,7 @@ async fn check_lookups(partition: &Partition<SimWorld>) {
 }
 
 /// Everything the view of topics has for the partition.
-async fn contents(partition: &Partition<SimWorld>) -> Vec<Pair> {
+async fn contents(partition: &Partition) -> Vec<Pair> {
     let read = |reader: &ViewReader<'_>| {
         let all = (Bound::Unbounded, Bound::Unbounded);
         let trees = ["times", "pace", "keys"].iter();
@@ -134,11 +134,11 @@ async fn contents(partition: &Partition<SimWorld>) -> Vec<Pair> {
     partition.read_view("topics", Consistency::Linearizable, read).await.unwrap()
 }
 
-fn status(log: &Log<SimWorld>) -> ViewStatus {
+fn status(log: &Log) -> ViewStatus {
     log.views().into_iter().find(|view| view.name == "topics").expect("the view exists")
 }
 
-fn rebuilds(log: &Log<SimWorld>, reason: RebuildReason) -> u64 {
+fn rebuilds(log: &Log, reason: RebuildReason) -> u64 {
     status(log).rebuilds.iter().find(|(found, _)| *found == reason).map_or(0, |(_, times)| *times)
 }
 
@@ -146,12 +146,12 @@ fn rebuilds(log: &Log<SimWorld>, reason: RebuildReason) -> u64 {
 async fn on<T: Send + 'static, F>(
     cluster: &SimCluster,
     node: u64,
-    script: impl FnOnce(Log<SimWorld>, Partition<SimWorld>) -> F + Send + 'static,
+    script: impl FnOnce(Log, Partition) -> F + Send + 'static,
 ) -> T
 where
     F: Future<Output = T> + Send + 'static,
 {
-    let script = async move |log: Log<SimWorld>| {
+    let script = async move |log: Log| {
         let partition = log.partition(TOPIC, 0).unwrap();
         script(log, partition).await
     };

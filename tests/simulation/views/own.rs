@@ -53,7 +53,7 @@ fn config() -> Config {
 }
 
 /// Opens the node with the view, and waits until the topic can be written to.
-async fn open(sim: &Sim, env: Env<SimWorld>, view: Counts) -> (Log<SimWorld>, Partition<SimWorld>) {
+async fn open(sim: &Sim, env: Env, view: Counts) -> (Log, Partition) {
     let log = Log::open_with_views(config(), env, vec![Arc::new(view)]).await.unwrap();
     while !log.readiness().iter().all(|check| check.ok) {
         sim.sleep(Duration::from_millis(5)).await;
@@ -73,7 +73,7 @@ async fn open(sim: &Sim, env: Env<SimWorld>, view: Counts) -> (Log<SimWorld>, Pa
 }
 
 /// The keys with their counts, ordered by count.
-async fn keys_by_count(partition: &Partition<SimWorld>) -> Vec<(u64, String)> {
+async fn keys_by_count(partition: &Partition) -> Vec<(u64, String)> {
     let read = |reader: &ViewReader<'_>| {
         reader.range("by_count", (Bound::Unbounded, Bound::Unbounded), Direction::Ascending, usize::MAX)
     };
@@ -84,7 +84,7 @@ async fn keys_by_count(partition: &Partition<SimWorld>) -> Vec<(u64, String)> {
     pairs.into_iter().map(count).collect()
 }
 
-fn status_of(log: &Log<SimWorld>) -> ViewStatus {
+fn status_of(log: &Log) -> ViewStatus {
     log.views().into_iter().find(|view| view.name == COUNTS).unwrap()
 }
 

@@ -1,7 +1,7 @@
 //! Random scripts of appends, restarts, crashes and damage. Afterwards the view must equal a fresh one, and lookups
 //! must be right.
 use super::*;
-use corduroy_log::testing::{SimTasks, rounds};
+use corduroy_log::{testing::rounds, world};
 
 /// Random choices that depend only on the seed.
 pub(super) struct Random(pub u64);
@@ -89,7 +89,7 @@ fn script(seed: u64) -> (u64, u64) {
 async fn restart(cluster: &SimCluster, node: u64) {
     cluster.restart(node).await.unwrap();
     cluster.ready().await;
-    SimTasks::sleep(Duration::from_millis(50)).await;
+    world::sleep(Duration::from_millis(50)).await;
 }
 
 fn rebuild_count(cluster: &SimCluster, node: u64) -> u64 {

@@ -6,7 +6,7 @@ use corduroy_log::{LogError, world::Views as _};
 const FOLLOW_TIME: Duration = Duration::from_millis(300);
 
 /// Fills a node's view, damages it while the node is down, and checks the view after the next start.
-fn check_after_damage(seed: u64, damage: ViewDamage, check: impl FnOnce(&Log<SimWorld>) + Send + 'static) {
+fn check_after_damage(seed: u64, damage: ViewDamage, check: impl FnOnce(&Log) + Send + 'static) {
     let sim = Sim::seed(seed);
     sim.run(async {
         let cluster = cluster(&sim, 1).await;

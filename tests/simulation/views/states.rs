@@ -129,7 +129,7 @@ async fn put(cluster: &SimCluster, keys: std::ops::Range<u64>, value: impl Fn(u6
 }
 
 /// Compares lookups of every index key with the log, with different page sizes.
-async fn check_lookups(partition: &Partition<SimWorld>) {
+async fn check_lookups(partition: &Partition) {
     let model = Latest::default();
     model.take(records(partition, Consistency::Linearizable).await);
     let values = model.values.lock().unwrap().clone();
@@ -157,7 +157,7 @@ async fn check_lookups(partition: &Partition<SimWorld>) {
 }
 
 /// Everything the view of states has for the partition.
-async fn contents(partition: &Partition<SimWorld>) -> Vec<Pair> {
+async fn contents(partition: &Partition) -> Vec<Pair> {
     let read = |reader: &ViewReader<'_>| {
         let all = (Bound::Unbounded, Bound::Unbounded);
         let trees = ["places", "keys"].iter();
@@ -168,7 +168,7 @@ async fn contents(partition: &Partition<SimWorld>) -> Vec<Pair> {
     partition.read_view("states", Consistency::Linearizable, read).await.unwrap()
 }
 
-fn status_of(log: &Log<SimWorld>) -> ViewStatus {
+fn status_of(log: &Log) -> ViewStatus {
     log.views().into_iter().find(|view| view.name == "states").expect("the view exists")
 }
 
@@ -225,7 +225,7 @@ fn script(seed: u64) -> (u64, u64) {
         sim.sleep(Duration::from_secs(65)).await;
         for node in cluster.nodes() {
             rebuilt += counted(node);
-            let read_all = async |log: Log<SimWorld>, partition: Partition<SimWorld>| {
+            let read_all = async |log: Log, partition: Partition| {
                 wait_until_following(&log).await;
                 check_lookups(&partition).await;
                 contents(&partition).await

@@ -1,8 +1,5 @@
 //! The calls of clients, and the checks of their answers.
-use corduroy_log::{
-    AccessGrant, CLUSTER_TOPIC, Consistency::Linearizable, Log, NewRecord, NodeId, Offset, testing::SimWorld,
-    world::World as _,
-};
+use corduroy_log::{AccessGrant, CLUSTER_TOPIC, Consistency::Linearizable, Log, NewRecord, NodeId, Offset, world};
 use corduroy_proto::groups::{GroupCall, HeartbeatRequest, Member, Subscription, group_call::Action};
 use corduroy_runtime::{
     calls::{CommandOptions, Services},
@@ -112,7 +109,7 @@ struct Acknowledged {
 /// The clients of all nodes.
 pub(super) struct Clients {
     services: SimServices,
-    groups: BTreeMap<NodeId, Arc<Groups<SimWorld>>>,
+    groups: BTreeMap<NodeId, Arc<Groups>>,
     acknowledged: Arc<Mutex<Acknowledged>>,
 }
 
@@ -139,10 +136,10 @@ impl Clients {
         let groups = self.groups[&node].clone();
         let acknowledged = self.acknowledged.clone();
         let options = CommandOptions::new(self.services.id());
-        let make = async move |services: Services<SimWorld>| {
+        let make = async move |services: Services| {
             let log = services.log()?.clone();
             let client = Client { log, services, groups, options, acknowledged };
-            SimWorld::timeout(TIME_LIMIT, client.make(call)).await.unwrap_or_else(|_| Err("no answer in time".into()))
+            world::timeout(TIME_LIMIT, client.make(call)).await.unwrap_or_else(|_| Err("no answer in time".into()))
         };
 
         match self.services.on(node, make).await.ok_or_else(|| format!("no node halts: node {node}"))? {
@@ -154,9 +151,9 @@ impl Clients {
 
 /// One call, on its node.
 struct Client {
-    log: Log<SimWorld>,
-    services: Services<SimWorld>,
-    groups: Arc<Groups<SimWorld>>,
+    log: Log,
+    services: Services,
+    groups: Arc<Groups>,
     /// Its id is unique.
     options: CommandOptions,
     acknowledged: Arc<Mutex<Acknowledged>>,
@@ -228,7 +225,7 @@ impl Client {
         let key = self.name();
         self.services.command::<Orders>(&key, &(), &self.options).await?;
         while self.services.get::<Ledger>(&key, Linearizable).await?.value.is_none() {
-            SimWorld::sleep(POLL_INTERVAL).await;
+            world::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

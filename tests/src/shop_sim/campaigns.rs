@@ -6,7 +6,7 @@ use super::{
     tally::Event as TallyEvent,
 };
 use crate::driver::SeededRng;
-use corduroy_log::{Consistency, testing::SimWorld};
+use corduroy_log::Consistency;
 use corduroy_runtime::{
     calls::{CommandError, Services},
     service::Contract as _,
@@ -195,9 +195,9 @@ fn is_phase_change(event: &Event) -> bool {
 /// Checks that any node returns the answered version or a later one.
 async fn check_read(run: &Run, node: u64, entry: &pb::Entry) {
     let key = key_of(entry);
-    let found = run.shop.on(node, async move |services: Services<SimWorld>| {
-        services.get::<Campaign>(&key, Consistency::Linearizable).await.ok()
-    });
+    let found = run
+        .shop
+        .on(node, async move |services: Services| services.get::<Campaign>(&key, Consistency::Linearizable).await.ok());
     let Some(Some(found)) = found.await else { return };
     let is_older = found.value.as_ref().is_some_and(|found| found.version < entry.version);
     run.check(!is_older, || format!("node {node} returns {:?} after {entry:?} was answered (INV-32)", found.value));

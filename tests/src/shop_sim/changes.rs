@@ -2,7 +2,7 @@
 //! replicas. At the end every partition must be where it belongs.
 use super::{plan::ClusterChange, run::Run, tally::Event};
 use crate::sim::describe_moves;
-use corduroy_log::{Log, Member, MemberState, NodeId, testing::SimWorld};
+use corduroy_log::{Log, Member, MemberState, NodeId};
 use std::{sync::Arc, time::Duration};
 
 /// The machine that joins.
@@ -42,7 +42,7 @@ async fn advance(run: &Run, change: ClusterChange) -> bool {
         }
         ClusterChange::Remove(node) => {
             let Some(other) = logs.running().into_iter().find(|other| *other != node) else { return false };
-            let remove = async move |log: Log<SimWorld>| {
+            let remove = async move |log: Log| {
                 let stays = |member: &Member| member.address.id == node && matches!(member.state, MemberState::Active);
                 if log.members().iter().any(stays) {
                     // A fault may prevent it. Then the next call asks again.
@@ -54,7 +54,7 @@ async fn advance(run: &Run, change: ClusterChange) -> bool {
         }
         ClusterChange::Replicate(name, replication) => {
             let Some(node) = logs.running().first().copied() else { return false };
-            let alter = async move |log: Log<SimWorld>| {
+            let alter = async move |log: Log| {
                 let Some(topic) = log.topic(name) else { return false };
                 if topic.replication != replication {
                     log.set_replication(name, replication).await.ok();

@@ -4,10 +4,7 @@ use super::{
     run::{AnsweredCommand, Run},
     tally::Event,
 };
-use corduroy_log::{
-    NodeId,
-    testing::{SimTasks, SimWorld},
-};
+use corduroy_log::{NodeId, world};
 use corduroy_runtime::{
     Registry,
     calls::{CommandError, CommandOptions, Services},
@@ -41,7 +38,7 @@ pub(super) const INITIAL_STOCK: i64 = 45;
 const REPEATED: usize = 20;
 
 /// Adds the checkout services, with short deadlines. With a capacity, the saga also reserves a delivery slot.
-pub fn services(node: Registry<SimWorld>, capacity: Option<i64>) -> Registry<SimWorld> {
+pub fn services(node: Registry, capacity: Option<i64>) -> Registry {
     let settings = Settings {
         saga_timeout: 4 * SECOND,
         saga_release_wait: SECOND,
@@ -92,7 +89,7 @@ fn line(item: u64, quantity: i64) -> order::Line {
 /// If node 1 is down, or the accounts exist already.
 pub async fn create_accounts_and_items(shop: &SimServices, money: i64, pieces: i64) -> Result<(), String> {
     let (users, items) = (shop.id(), shop.id());
-    let seeded = shop.on(1, async move |services: Services<SimWorld>| {
+    let seeded = shop.on(1, async move |services: Services| {
         for partition in 0..2 {
             // Each partition needs its own idempotency key.
             let of = |mut id: CommandId| {
@@ -201,7 +198,7 @@ impl Checkouts {
         }
         let cancelling = (count % 5 == 4).then(|| {
             let (run, id) = (run.clone(), id.clone());
-            SimTasks::spawn(async move { run.shop.command::<Order>(&id, &cancel_command()).await.is_ok() })
+            world::spawn(async move { run.shop.command::<Order>(&id, &cancel_command()).await.is_ok() })
         });
         let ticket = run.shop.id();
         let outcome = match run.track(run.shop.command_as::<Order>(ticket, &id, &checkout_command())).await {

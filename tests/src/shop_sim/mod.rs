@@ -42,7 +42,7 @@ pub use tally::{Event, MANY, Tally};
 use crate::driver::{Failure, Listener, Outcome, Shrinker, Simulator};
 use campaigns::Campaigns;
 use checkout::Checkouts;
-use corduroy_log::{testing::SimTasks, world::panic_message};
+use corduroy_log::world::{self, panic_message};
 use corduroy_runtime::testing::{
     ServiceSim,
     faults::{FaultKind, power_off},
@@ -209,24 +209,24 @@ async fn run_cluster(sim: &ServiceSim, seed: u64, loads: &[Load], plan: &Plan) -
     let campaign_clients = Arc::<Campaigns>::default();
     let mut clients = Vec::new();
     if tills {
-        clients.extend((0..16).map(|number| SimTasks::spawn(till_clients.clone().client(run.clone(), number))));
+        clients.extend((0..16).map(|number| world::spawn(till_clients.clone().client(run.clone(), number))));
     }
     if checkout {
         create_accounts_and_items(&run.shop, checkout::INITIAL_BALANCE, checkout::INITIAL_STOCK).await?;
-        clients.extend((0..4).map(|number| SimTasks::spawn(checkout_clients.clone().customer(run.clone(), number))));
+        clients.extend((0..4).map(|number| world::spawn(checkout_clients.clone().customer(run.clone(), number))));
     }
     if campaigns {
         receivers.subscribe(&run, checkout).await?;
-        clients.extend((0..3).map(|number| SimTasks::spawn(campaign_clients.clone().client(run.clone(), number))));
-        clients.push(SimTasks::spawn(receivers.clone().operator(run.clone())));
+        clients.extend((0..3).map(|number| world::spawn(campaign_clients.clone().client(run.clone(), number))));
+        clients.push(world::spawn(receivers.clone().operator(run.clone())));
     }
     check_progress(&run, "before the first fault").await?;
     let began = run.sim().elapsed();
-    drop(SimTasks::spawn(changes::make(run.clone(), plan.changes.clone())));
+    drop(world::spawn(changes::make(run.clone(), plan.changes.clone())));
     // Independent of the retention and the capacity.
     let has_backups = matches!(seed % 5, 0 | 2);
     if has_backups {
-        clients.push(SimTasks::spawn(backup::work(run.clone())));
+        clients.push(world::spawn(backup::work(run.clone())));
     }
     for PlannedFault { after, fault } in &plan.faults {
         sim.sleep(*after).await;

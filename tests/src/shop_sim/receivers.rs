@@ -2,7 +2,7 @@
 //!
 //! Their records are outside of the simulated machines, so no fault affects them.
 use super::{run::Run, tally::Event};
-use corduroy_log::testing::{SimTasks, SimWorld};
+use corduroy_log::world;
 use corduroy_proto::runtime::{DeadLetter, query_call};
 use corduroy_runtime::{
     Registry,
@@ -58,7 +58,7 @@ pub(super) struct ReceivedCalls {
 }
 
 /// Adds the services for campaigns and webhooks.
-pub(super) fn services(node: Registry<SimWorld>, receivers: &Arc<Receivers>) -> Registry<SimWorld> {
+pub(super) fn services(node: Registry, receivers: &Arc<Receivers>) -> Registry {
     corduroy_webhooks::testing::call_webhooks(node, receivers.webhook_sender())
         .service(Campaign)
         .service(Webhook::new(RETRY.into()))
@@ -98,10 +98,10 @@ impl Receivers {
             let receivers = receivers.clone();
             Box::pin(async move {
                 let slow = xxh3_64_with_seed(request.id.as_bytes(), 1).is_multiple_of(40);
-                SimTasks::sleep(if slow { 100 * MS } else { MS }).await;
+                world::sleep(if slow { 100 * MS } else { MS }).await;
                 let response = receivers.answer(request);
                 // The caller may have died before it gets the answer.
-                SimTasks::sleep(MS).await;
+                world::sleep(MS).await;
                 response
             })
         })
@@ -143,7 +143,7 @@ impl Receivers {
                 continue;
             }
             let id = run.shop.id();
-            let redriven = run.shop.on(run.node(0), async move |services: Services<SimWorld>| {
+            let redriven = run.shop.on(run.node(0), async move |services: Services| {
                 services.redrive(Webhook::NAME, 0, letter.id, &CommandOptions::new(id)).await.is_ok()
             });
             run.record_many(Event::Redriven, u64::from(redriven.await == Some(true)));
@@ -161,7 +161,7 @@ async fn resume(run: &Run) {
 
 /// All dead letters of webhooks.
 pub(super) async fn letters(run: &Run) -> Vec<DeadLetter> {
-    let found = run.shop.on(run.node(0), async |services: Services<SimWorld>| {
+    let found = run.shop.on(run.node(0), async |services: Services| {
         let what = query_call::What::Letters(true);
         services.query(Webhook::NAME, 0, what, Consistency::Linearizable).await.ok()
     });

@@ -1,9 +1,6 @@
 //! Gives the topics of services a small retention. So listeners read, and replicas move, while old events are deleted.
 use super::{Load, run::Run, tally::Event};
-use corduroy_log::{
-    Config, Log, Retention,
-    testing::{Probe, SimWorld},
-};
+use corduroy_log::{Config, Log, Retention, testing::Probe};
 
 const RETENTION: Retention = Retention { bytes: Some(20_000), age: None };
 
@@ -17,7 +14,7 @@ pub(super) fn adjust(config: &mut Config) {
 pub(super) async fn set(run: &Run, loads: &[Load]) -> Result<(), String> {
     let topics = loads.iter().filter(|load| **load != Load::Campaigns).flat_map(|load| load.topics());
     for (topic, _) in topics.filter(|(topic, _)| *topic != "order" || !loads.contains(&Load::Campaigns)) {
-        let set = run.shop.logs().on(1, async move |log: Log<SimWorld>| log.set_retention(topic, RETENTION).await);
+        let set = run.shop.logs().on(1, async move |log: Log| log.set_retention(topic, RETENTION).await);
         set.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     }
     Ok(())

@@ -1,9 +1,6 @@
 //! State shared by all parts of a run: the cluster, the counters, and the first violation.
 use super::tally::{Event, Tally};
-use corduroy_log::{
-    Consistency, Halt, LogError, NodeId, Record,
-    testing::{Sim, SimWorld},
-};
+use corduroy_log::{Consistency, Halt, LogError, NodeId, Record, testing::Sim};
 use corduroy_runtime::{
     calls::{CommandAnswer, CommandError, CommandOptions, Services},
     service::{CommandId, Service},
@@ -121,7 +118,7 @@ impl Run {
             CommandOptions { is_client_key: true, timeout: Duration::from_secs(20), ..CommandOptions::new(id) };
         let key = key.to_owned();
         let command = command.clone();
-        let ask = async move |services: Services<SimWorld>| services.command::<S>(&key, &command, &options).await;
+        let ask = async move |services: Services| services.command::<S>(&key, &command, &options).await;
         self.shop.on(node, ask).await
     }
 

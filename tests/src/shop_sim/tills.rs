@@ -4,10 +4,7 @@ use super::{
     tally::Event,
     till::{FORBIDDEN, Ledger, Pay, Till, TillState, TimerOrder},
 };
-use corduroy_log::{
-    Consistency,
-    testing::{SimTasks, SimWorld},
-};
+use corduroy_log::{Consistency, world};
 use corduroy_runtime::{
     calls::{CommandError, Services},
     service::Service,
@@ -56,7 +53,7 @@ impl Tills {
         // Every seventh command is sent to two nodes at once.
         let twin = count.is_multiple_of(7).then(|| {
             let (run, till, pay, node) = (run.clone(), till.clone(), pay.clone(), run.node(count + number));
-            SimTasks::spawn(async move { run.send::<Till>(node, id, &till, &pay).await })
+            world::spawn(async move { run.send::<Till>(node, id, &till, &pay).await })
         });
         let answer = run.track(run.shop.command_as::<Till>(id, &till, &pay)).await;
         let twin = match twin {
@@ -150,7 +147,7 @@ impl Tills {
 }
 
 async fn timer_order(run: &Run, node: u64, partition: u32) -> Option<TimerOrder> {
-    let asked = run.shop.on(node, async move |services: Services<SimWorld>| {
+    let asked = run.shop.on(node, async move |services: Services| {
         services.partition_state::<Ledger>(partition, Consistency::Stale).await.ok()
     });
     Some(asked.await??.value)

@@ -10,7 +10,7 @@ use crate::checker::Entry;
 use corduroy_log::{
     Log, NodeId, Offset,
     backup::{BackupError, RestoreSource},
-    testing::{SimCluster, SimWorld},
+    testing::SimCluster,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -86,6 +86,6 @@ pub(super) async fn check(run: &Arc<Run>) -> CheckResult {
 async fn records(cluster: &SimCluster, topic: &str, partition: u32) -> Result<Vec<Entry>, String> {
     let leader = cluster.await_leader(topic, partition).await;
     let name = topic.to_owned();
-    let read = cluster.on(leader, async move |log: Log<SimWorld>| read_all(&log, &name, partition).await).await;
+    let read = cluster.on(leader, async move |log: Log| read_all(&log, &name, partition).await).await;
     read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }

@@ -7,7 +7,7 @@ use super::{
     violation::Invariant,
 };
 use crate::checker::{Append, Consistency, Entry, Moment, Outcome, Read, RecordId, SessionId, ValueHash};
-use corduroy_log::{Consistency as Ask, Log, LogError, NewRecord, NodeId, Record, testing::SimTasks};
+use corduroy_log::{Consistency as Ask, Log, LogError, NewRecord, NodeId, Record, world};
 use futures::StreamExt as _;
 use openraft_rt::AsyncRuntime as _;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -122,7 +122,7 @@ impl Client {
             let values = sent.iter().map(|(_, record)| record.clone()).collect();
             let called = self
                 .run
-                .call(target, async move |log: Log<_>| log.partition(&name, partition)?.append(values).await)
+                .call(target, async move |log: Log| log.partition(&name, partition)?.append(values).await)
                 .await;
             let (outcome, next) = match called {
                 CallOutcome::Answered(Ok(ack)) => {
@@ -180,7 +180,7 @@ impl Client {
             let value = sent.clone();
             let called = self
                 .run
-                .call(target, async move |log: Log<_>| {
+                .call(target, async move |log: Log| {
                     log.partition(TOPIC, partition)?.append_if(expected, vec![value]).await
                 })
                 .await;
@@ -259,7 +259,7 @@ impl Client {
         let start = self.run.moment();
         let called = self
             .run
-            .call(node, async move |log: Log<_>| log.partition(TOPIC, partition)?.read(offset, 16 << 10, 50, ask).await)
+            .call(node, async move |log: Log| log.partition(TOPIC, partition)?.read(offset, 16 << 10, 50, ask).await)
             .await;
         let read = match called {
             CallOutcome::Answered(Ok(read)) => read,
@@ -311,7 +311,7 @@ impl Client {
             drop(followed);
             while self.run.now() < until && self.run.cluster.log(node).is_some() {
                 let start = self.run.moment();
-                match SimTasks::timeout(Duration::from_secs(1), records.next()).await {
+                match world::timeout(Duration::from_secs(1), records.next()).await {
                     Ok(Some(Ok(got))) => next = self.take_subscribed(partition, start, next, &got),
                     Ok(_) => break,
                     // Nothing new arrived. The replica may be cut off.

@@ -8,7 +8,6 @@ use super::{
 };
 use corduroy_log::{
     LogId, NodeId, PartitionId,
-    testing::SimDisk,
     wal::{OfflinePartition, OfflineWal, read_offline},
 };
 use std::{
@@ -55,7 +54,7 @@ impl Watch {
     }
 
     /// Checks that a node has the same data directory as before, and that nobody else had its id.
-    fn check_identity(&mut self, wal: &OfflineWal<SimDisk>) {
+    fn check_identity(&mut self, wal: &OfflineWal) {
         let identity = wal.identity();
         let before = *self.incarnations.entry(identity.node).or_insert(identity.incarnation);
         if before != identity.incarnation || self.run.state().gone.contains(&identity.node) {
@@ -65,7 +64,7 @@ impl Watch {
     }
 
     /// Checks one partition on a disk. Returns whether the last committed entry is there.
-    fn check_partition(&mut self, wal: &OfflineWal<SimDisk>, found: &OfflinePartition) -> bool {
+    fn check_partition(&mut self, wal: &OfflineWal, found: &OfflinePartition) -> bool {
         let run = self.run.clone();
         let node = wal.identity().node;
         let group = self.partitions.get_mut(&found.id);

@@ -10,7 +10,6 @@ use super::{
 };
 use corduroy_log::{
     Consistency, Log, LogError, Partition, Record, Timestamp,
-    testing::SimWorld,
     world::{Direction, Pair},
 };
 use std::{
@@ -54,7 +53,7 @@ pub(super) async fn compare(run: &Arc<Run>) -> CheckResult {
     Ok(())
 }
 
-fn rebuilds(log: &Log<SimWorld>) -> u64 {
+fn rebuilds(log: &Log) -> u64 {
     log.views().iter().map(|view| view.rebuilt()).sum()
 }
 
@@ -70,7 +69,7 @@ async fn check_view(
     for _ in 0..ATTEMPTS {
         let name = topic.to_owned();
         let by_key = topic == TOPIC && run.settings.key_index;
-        let looked = run.call(node, async move |log: Log<SimWorld>| {
+        let looked = run.call(node, async move |log: Log| {
             let partition = log.partition(&name, partition)?;
             let (wrong, compared) = find_mismatch(&partition, by_key).await?;
             Ok((wrong, compared, view_pairs(&partition).await?))
@@ -93,7 +92,7 @@ async fn check_view(
 }
 
 /// Returns the first lookup by key or time that contradicts the log, and the number of lookups.
-async fn find_mismatch(partition: &Partition<SimWorld>, by_key: bool) -> Result<(Option<String>, u64), LogError> {
+async fn find_mismatch(partition: &Partition, by_key: bool) -> Result<(Option<String>, u64), LogError> {
     let mut records: Vec<Record> = Vec::new();
     loop {
         let page = partition.read(records.len() as u64, 256 << 10, u32::MAX, Consistency::Linearizable).await?;
@@ -129,7 +128,7 @@ async fn find_mismatch(partition: &Partition<SimWorld>, by_key: bool) -> Result<
     Ok((None, compared))
 }
 
-async fn offsets_of_key(partition: &Partition<SimWorld>, key: &[u8]) -> Result<Vec<u64>, LogError> {
+async fn offsets_of_key(partition: &Partition, key: &[u8]) -> Result<Vec<u64>, LogError> {
     let mut offsets = Vec::new();
     let mut next = 0;
     loop {
@@ -143,7 +142,7 @@ async fn offsets_of_key(partition: &Partition<SimWorld>, key: &[u8]) -> Result<V
 }
 
 /// The view's content for the partition.
-async fn view_pairs(partition: &Partition<SimWorld>) -> Result<Vec<Pair>, LogError> {
+async fn view_pairs(partition: &Partition) -> Result<Vec<Pair>, LogError> {
     let everything = |reader: &corduroy_log::view::ViewReader<'_>| {
         let all = (Bound::Unbounded, Bound::Unbounded);
         let pairs: Result<Vec<_>, _> =

@@ -13,7 +13,8 @@ use super::{
 };
 use corduroy_log::{
     Halt, Log, LogError, MemberState, NodeId, Partition, PartitionId,
-    testing::{Probe, SimCluster, SimTasks, SimWorld, StartError},
+    testing::{Probe, SimCluster, StartError},
+    world,
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{sync::Arc, time::Duration};
@@ -82,7 +83,7 @@ async fn perform(run: &Arc<Run>, change: MemberChange, machine: NodeId) -> bool 
 async fn join(run: &Arc<Run>, machine: NodeId, delay: Duration) -> bool {
     let mut limit = if delay.is_zero() { ATTEMPT_TIMEOUT } else { delay };
     loop {
-        match SimTasks::timeout(limit, run.cluster.join(machine)).await {
+        match world::timeout(limit, run.cluster.join(machine)).await {
             Ok(Ok(node)) if run.sim().is_alive(machine) => {
                 run.sim().trace(format_args!("machine {machine} has joined as node {node}"));
                 run.state().members.insert(machine, node);
@@ -106,7 +107,7 @@ async fn remove(run: &Arc<Run>, machine: NodeId) -> RequestOutcome {
     let node = run.state().members[&machine];
     // It may have left before the answer arrives.
     run.state().leaving.insert(node);
-    let request = move |log: Log<SimWorld>| async move { log.remove_node(node).await.map(drop) };
+    let request = move |log: Log| async move { log.remove_node(node).await.map(drop) };
     let answer = ask(run, Some(machine), request).await;
     if !answer.accepted && answer.certain {
         run.state().leaving.remove(&node);
@@ -122,7 +123,7 @@ async fn keep(run: &Arc<Run>, machine: NodeId, after: Duration) -> bool {
         return false;
     }
     run.sim().sleep(after).await;
-    let request = move |log: Log<SimWorld>| async move { log.keep_node(node).await };
+    let request = move |log: Log| async move { log.keep_node(node).await };
     let kept = ask(run, Some(machine), request).await;
     if kept.accepted && kept.certain && removed.certain {
         run.state().leaving.remove(&node);
@@ -165,12 +166,12 @@ fn reserve(run: &Run, machine: NodeId) -> bool {
     };
     let stays = |voter: &&NodeId| **voter != node && !gone.contains(*voter);
     let survives = |voters: &Vec<NodeId>| voters.iter().filter(stays).count() > voters.len() / 2;
-    let is_safe = |partition: Partition<SimWorld>| {
+    let is_safe = |partition: Partition| {
         let membership = Probe::new(partition).membership();
         membership.is_none_or(|(_, sets)| sets.iter().all(survives))
     };
     // A dead node may have the membership that counts.
-    let logs: Option<Vec<Log<SimWorld>>> = run.machines().into_iter().map(|machine| run.cluster.log(machine)).collect();
+    let logs: Option<Vec<Log>> = run.machines().into_iter().map(|machine| run.cluster.log(machine)).collect();
     let may_lose = logs.is_some_and(|logs| logs.iter().flat_map(Log::partitions).all(is_safe));
     may_lose && run.state().busy.insert(machine)
 }
@@ -182,16 +183,12 @@ async fn alter(run: &Arc<Run>, choice: u64) -> bool {
     let others = (LEAST_REPLICAS..=most).filter(|count| topic.as_ref().is_some_and(|now| now.replication != *count));
     let others: Vec<u32> = others.collect();
     let Some(count) = others.get(choice as usize % others.len().max(1)).copied() else { return false };
-    let request = move |log: Log<SimWorld>| async move { log.set_replication(TOPIC, count).await.map(drop) };
+    let request = move |log: Log| async move { log.set_replication(TOPIC, count).await.map(drop) };
     ask(run, None, request).await.accepted
 }
 
 /// Sends a request to one member after the other until one accepts it. `besides` is not asked.
-async fn ask<F>(
-    run: &Arc<Run>,
-    besides: Option<NodeId>,
-    request: impl Fn(Log<SimWorld>) -> F + Send + Sync,
-) -> RequestOutcome
+async fn ask<F>(run: &Arc<Run>, besides: Option<NodeId>, request: impl Fn(Log) -> F + Send + Sync) -> RequestOutcome
 where
     F: Future<Output = Result<(), LogError>> + Send + 'static,
 {
@@ -272,7 +269,7 @@ fn find_unfinished(run: &Run) -> Option<String> {
 }
 
 /// Finds a member that departs, or a partition that has to move, as one node sees it.
-fn find_move(log: &Log<SimWorld>, nodes: &[NodeId]) -> Option<String> {
+fn find_move(log: &Log, nodes: &[NodeId]) -> Option<String> {
     let members = log.members();
     if let Some(member) = members.iter().find(|member| !matches!(member.state, MemberState::Active)) {
         return Some(format!("node {} has not left yet", member.address.id));
@@ -290,7 +287,7 @@ fn find_move(log: &Log<SimWorld>, nodes: &[NodeId]) -> Option<String> {
 }
 
 /// Compares the voters of a partition with the map.
-fn find_misplaced(log: &Log<SimWorld>, partition: Partition<SimWorld>, nodes: &[NodeId]) -> Option<String> {
+fn find_misplaced(log: &Log, partition: Partition, nodes: &[NodeId]) -> Option<String> {
     let (id, name) = (partition.id(), partition.name());
     let mut planned = nodes.to_vec();
     if id == PartitionId::CLUSTER {

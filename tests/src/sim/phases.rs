@@ -11,10 +11,7 @@ use super::{
     violation::{CheckResult, Invariant, Violation},
     watch::Watch,
 };
-use corduroy_log::{
-    LogError, NodeId,
-    testing::{SimLink, SimTasks},
-};
+use corduroy_log::{LogError, NodeId, testing::SimLink, world};
 use openraft_rt::AsyncRuntime as _;
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -36,15 +33,14 @@ pub(super) async fn safety(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> Ch
     let clients: Vec<_> = (0..last)
         .map(|number| {
             let own = plan.operations.iter().filter(|operation| operation.client == number).copied().collect();
-            SimTasks::spawn(Client::new(run, number).work(own))
+            world::spawn(Client::new(run, number).work(own))
         })
         .collect();
-    let faults: Vec<_> =
-        plan.faults.iter().map(|fault| SimTasks::spawn(faults::inflict(run.clone(), *fault))).collect();
+    let faults: Vec<_> = plan.faults.iter().map(|fault| world::spawn(faults::inflict(run.clone(), *fault))).collect();
     let changes = plan.changes.clone();
-    let operator = (!changes.is_empty()).then(|| SimTasks::spawn(members::change(run.clone(), changes)));
-    let retaining = run.settings.has_retention.then(|| SimTasks::spawn(retention::work(run.clone())));
-    let backing_up = backup::is_planned(run).then(|| SimTasks::spawn(backup::work(run.clone())));
+    let operator = (!changes.is_empty()).then(|| world::spawn(members::change(run.clone(), changes)));
+    let retaining = run.settings.has_retention.then(|| world::spawn(retention::work(run.clone())));
+    let backing_up = backup::is_planned(run).then(|| world::spawn(backup::work(run.clone())));
     let mut read_disks = DISK_CHECK_INTERVAL;
     while run.now() < SAFETY {
         advance(run, watch).await?;
@@ -59,7 +55,7 @@ pub(super) async fn safety(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> Ch
     // Tasks that still run end by themselves, because all of their waits are bounded.
     for task in faults.into_iter().chain(clients).chain(operator).chain(retaining).chain(backing_up) {
         let mut task = std::pin::pin!(task);
-        while SimTasks::timeout(CHECK_INTERVAL, &mut task).await.is_err() {
+        while world::timeout(CHECK_INTERVAL, &mut task).await.is_err() {
             advance(run, watch).await?;
         }
     }
@@ -138,7 +134,7 @@ pub(super) async fn liveness(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> 
         };
         let mut writing = std::pin::pin!(writing);
         loop {
-            match SimTasks::timeout(CHECK_INTERVAL, &mut writing).await {
+            match world::timeout(CHECK_INTERVAL, &mut writing).await {
                 Ok(written) => break written?,
                 Err(_) => advance(run, watch).await?,
             }

@@ -148,10 +148,8 @@ impl Client {
             ProducerStamp { producer: ProducerId(id), epoch: producer.epoch, sequence: producer.next, wraps: false };
         let options = AppendOptions { producer: Some(stamp), expect: None };
         async move {
-            run.call(node, async move |log: Log<_>| {
-                log.partition(TOPIC, partition)?.append_with(&values, &options).await
-            })
-            .await
+            run.call(node, async move |log: Log| log.partition(TOPIC, partition)?.append_with(&values, &options).await)
+                .await
         }
     }
 
@@ -217,7 +215,7 @@ impl Client {
             let sent = sent.with_key(key.clone());
             let start = self.run.moment();
             let (own_key, value) = (key.clone(), sent.clone());
-            let called = self.run.call(target, async move |log: Log<_>| {
+            let called = self.run.call(target, async move |log: Log| {
                 log.partition(TOPIC, partition)?.append_if_key(own_key, expected, vec![value]).await
             });
             let (outcome, last) = match called.await {
@@ -257,7 +255,7 @@ impl Client {
         // Every second client lets a node find the leader.
         let is_forwarded = self.session.0 % 2 == 1;
         let target = if is_forwarded { node } else { target };
-        let called = self.run.call(target, async move |log: Log<_>| match is_forwarded {
+        let called = self.run.call(target, async move |log: Log| match is_forwarded {
             true => log.commit_cursor(TOPIC, partition, &name, offset, 0, "").await,
             false => log.partition(TOPIC, partition)?.commit_cursor(&name, offset, 0).await,
         });
@@ -296,7 +294,7 @@ impl Client {
     }
 
     async fn fetch_cursor(&mut self, partition: u32, node: NodeId, name: String) -> bool {
-        let called = self.run.call(node, async move |log: Log<_>| {
+        let called = self.run.call(node, async move |log: Log| {
             log.partition(TOPIC, partition)?.cursor(&name, Consistency::Linearizable).await
         });
         let found = match called.await {
@@ -321,7 +319,7 @@ impl Client {
         let seen = self.known.get(&partition).copied().unwrap_or(0);
         let start = self.run.moment();
         let offset = seen.saturating_sub(10);
-        let called = self.run.call(node, async move |log: Log<_>| {
+        let called = self.run.call(node, async move |log: Log| {
             log.partition(TOPIC, partition)?.read(offset, 16 << 10, 50, Consistency::Session(seen)).await
         });
         let read = match called.await {

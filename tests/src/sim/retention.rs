@@ -10,8 +10,7 @@ use super::{
     violation::{CheckResult, Invariant, Violation},
 };
 use corduroy_log::{
-    Consistency, Log, LogError, NewRecord, NewTopic, NodeId, Offset, Record, Retention, testing::SimWorld,
-    wal::read_offline,
+    Consistency, Log, LogError, NewRecord, NewTopic, NodeId, Offset, Record, Retention, wal::read_offline,
 };
 use std::{ops::Range, path::Path, sync::Arc, time::Duration};
 
@@ -66,12 +65,12 @@ pub(super) async fn work(run: Arc<Run>) {
         }
         let Some(leader) = run.cluster.leader(TOPIC, 0) else { continue };
         if turn % 8 == 0 {
-            let commit = async move |log: Log<SimWorld>| {
+            let commit = async move |log: Log| {
                 log.partition(TOPIC, 0)?.commit_cursor_with("reader", next, 0, &"x".repeat(len)).await
             };
             run.call(leader, commit).await;
         }
-        let append = async move |log: Log<SimWorld>| {
+        let append = async move |log: Log| {
             log.partition(TOPIC, 0)?.append_if(next, vec![NewRecord::new(value(next, len))]).await
         };
         match run.call(leader, append).await {
@@ -96,7 +95,7 @@ async fn read(run: &Arc<Run>, node: NodeId) -> CallOutcome<Result<(Offset, Offse
     let len = value_len(&run.settings);
     let acknowledged = run.state().retained_end;
     let own_run = run.clone();
-    let read = async move |log: Log<SimWorld>| {
+    let read = async move |log: Log| {
         let wrong = |what: String| Err(ReadError::Wrong(format!("{TOPIC}/0 on node {node}: {what}")));
         let partition = log.partition(TOPIC, 0).map_err(ReadError::Refused)?;
         let Range { start, end } = partition.offsets(Consistency::Linearizable).await.map_err(ReadError::Refused)?;

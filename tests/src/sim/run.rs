@@ -9,7 +9,8 @@ use super::{
 use crate::checker::{Append, Moment, Read, RecordId};
 use corduroy_log::{
     Log, NodeId,
-    testing::{Sim, SimCluster, SimTasks, SimWorld, TaskError},
+    testing::{Sim, SimCluster},
+    world::{self, TaskError},
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{
@@ -201,11 +202,7 @@ impl Run {
     }
 
     /// Calls a node as a client on the same machine would: the call ends if the node dies, or after a timeout.
-    pub(super) async fn call<T, F>(
-        self: &Arc<Self>,
-        node: NodeId,
-        work: impl FnOnce(Log<SimWorld>) -> F,
-    ) -> CallOutcome<T>
+    pub(super) async fn call<T, F>(self: &Arc<Self>, node: NodeId, work: impl FnOnce(Log) -> F) -> CallOutcome<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
@@ -221,7 +218,7 @@ impl Run {
                 working.await
             }
         });
-        match SimTasks::timeout(CALL_TIMEOUT, answer).await {
+        match world::timeout(CALL_TIMEOUT, answer).await {
             Ok(Ok(answer)) => CallOutcome::Answered(answer),
             Ok(Err(TaskError::Cancelled)) | Err(_) => CallOutcome::Lost,
             Ok(Err(TaskError::Panicked(message))) => {

@@ -31,7 +31,7 @@ impl Client {
             turn += 1;
             let replication = Some(self.run.settings.replication);
             let new = NewTopic { replication, ..NewTopic::new(name, partitions) };
-            match self.run.call(node, async move |log: Log<_>| log.create_topic(new).await).await {
+            match self.run.call(node, async move |log: Log| log.create_topic(new).await).await {
                 // The topic may exist because of an earlier attempt with an unknown outcome.
                 CallOutcome::Answered(Ok(_) | Err(LogError::TopicExists(_))) => return true,
                 _ => self.run.sim().sleep(PAUSE).await,
@@ -51,7 +51,7 @@ impl Client {
             let topic = name.clone();
             let appended = self
                 .run
-                .call(*node, async move |log: Log<_>| {
+                .call(*node, async move |log: Log| {
                     log.partition(&topic, 0)?.append(vec![NewRecord::new("brief")]).await
                 })
                 .await;
@@ -65,7 +65,7 @@ impl Client {
             let node = nodes[turn % nodes.len()];
             turn += 1;
             let topic = name.clone();
-            match self.run.call(node, async move |log: Log<_>| log.delete_topic(&topic).await).await {
+            match self.run.call(node, async move |log: Log| log.delete_topic(&topic).await).await {
                 CallOutcome::Answered(Ok(())) => {
                     if self.run.cluster.log(node).is_some_and(|log| log.topic(&name).is_some()) {
                         let what = format_args!("node {node} still lists topic {name} after deleting it");

@@ -9,7 +9,7 @@ use super::{
     watch::Watch,
 };
 use crate::checker::{Checker, Entry, Expectation, FinalLogs, MalformedHistory};
-use corduroy_log::{Consistency, Log, LogError, testing::SimWorld};
+use corduroy_log::{Consistency, Log, LogError};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// A cluster with at most this checkpoint interval must take checkpoints.
@@ -22,7 +22,7 @@ pub(super) async fn dump(run: &Arc<Run>) -> Result<FinalLogs, Violation> {
         for node in run.machines() {
             let damaged = run.state().is_damaged(node);
             let topic_name = name.clone();
-            let dumped = run.call(node, async move |log: Log<SimWorld>| read_all(&log, &topic_name, partition).await);
+            let dumped = run.call(node, async move |log: Log| read_all(&log, &topic_name, partition).await);
             match dumped.await {
                 CallOutcome::Answered(Ok(records)) => {
                     if let Some(pair) = records.windows(2).find(|pair| pair[0].time > pair[1].time) {
@@ -66,7 +66,7 @@ fn check_keys(run: &Run, records: &[Entry]) -> Result<(), String> {
     Ok(())
 }
 
-pub(super) async fn read_all(log: &Log<SimWorld>, topic: &str, partition: u32) -> Result<Vec<Entry>, LogError> {
+pub(super) async fn read_all(log: &Log, topic: &str, partition: u32) -> Result<Vec<Entry>, LogError> {
     let partition = log.partition(topic, partition)?;
     let mut records: Vec<Entry> = Vec::new();
     loop {

@@ -15,11 +15,7 @@ use super::{
     tally::Event,
     violation::{CheckResult, Invariant, Violation},
 };
-use corduroy_log::{
-    Halt, Log, LogId, NodeId, PartitionId, Term, Vote,
-    testing::{Probe, SimWorld},
-    wal::WalStats,
-};
+use corduroy_log::{Halt, Log, LogId, NodeId, PartitionId, Term, Vote, testing::Probe, wal::WalStats};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Interval between listings of a node's partitions, in checks.
@@ -135,7 +131,7 @@ impl Watch {
         }
     }
 
-    fn list(&mut self, log: &Log<SimWorld>) {
+    fn list(&mut self, log: &Log) {
         let (node, boot_epoch, stats) = (log.node(), log.boot_epoch(), log.wal_stats());
         let before = self.nodes.remove(&node).filter(|watched| watched.boot_epoch == boot_epoch);
         let at_start = WalStats { segment: stats.segment, ..WalStats::default() };
@@ -175,7 +171,7 @@ impl Watch {
         self.nodes.insert(node, ObservedNode { boot_epoch, stats, repaired, replicas });
     }
 
-    fn check_replica(&mut self, log: &Log<SimWorld>, probe: &Probe, replica: &mut Replica) -> CheckResult {
+    fn check_replica(&mut self, log: &Log, probe: &Probe, replica: &mut Replica) -> CheckResult {
         let wrong = |invariant, what: String| Err(Violation::new(invariant, what));
         let node = log.node();
         let glimpse = probe.status();

@@ -1,5 +1,4 @@
 //! A service whose effects call a bank, and that bank.
-use corduroy_log::testing::SimWorld;
 use corduroy_runtime::{
     Registry,
     service::{Aggregate, Decide, Effect, Job, Refusal, contract},
@@ -71,7 +70,7 @@ impl Bank {
     }
 
     /// Adds the service to a node, with this bank.
-    pub(super) fn add_to(self: &Arc<Self>, node: Registry<SimWorld>) -> Registry<SimWorld> {
+    pub(super) fn add_to(self: &Arc<Self>, node: Registry) -> Registry {
         let bank = self.clone();
         node.service_with(Payouts, 1).effect(async move |job: Job<Transfer>| {
             let mut books = bank.books();

@@ -18,7 +18,7 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     partition::{ChangeResult, Intent, Partition},
     producer::ProducerId,
-    world::{InstantOf, World},
+    world::Instant,
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -30,7 +30,6 @@ use corduroy_proto::{
         peer_request, peer_response,
     },
 };
-use openraft_rt::Instant as _;
 use prost::Message as _;
 
 /// The answer to a call that was not refused.
@@ -42,17 +41,17 @@ enum Answer {
 }
 
 /// When a call began, and the offset that its cursor had at this node.
-pub(crate) struct CallStart<W: World> {
-    at: InstantOf<W>,
+pub(crate) struct CallStart {
+    at: Instant,
     offset: Offset,
 }
 
 /// With the longest metadata, this many cursors are about as large as a batch.
 const MAX_READ: u32 = 1000;
 
-impl<W: World> Appender<W> {
-    pub(crate) fn call_start(&self, id: PartitionId, name: &str) -> CallStart<W> {
-        CallStart { at: W::now(), offset: self.hosted.partition(id).map_or(0, |here| here.cursor_offset(name)) }
+impl Appender {
+    pub(crate) fn call_start(&self, id: PartitionId, name: &str) -> CallStart {
+        CallStart { at: Instant::now(), offset: self.hosted.partition(id).map_or(0, |here| here.cursor_offset(name)) }
     }
 
     /// Makes a call at the leader of a partition. A replica on this node answers reads itself.
@@ -61,9 +60,9 @@ impl<W: World> Appender<W> {
         (topic, id): (&str, PartitionId),
         replicas: &[NodeId],
         call: &pb::CursorCall,
-        start: CallStart<W>,
+        start: CallStart,
     ) -> Result<Vec<pb::Cursor>, LogError> {
-        let (began, timeout) = (W::now(), self.host.timing.append_timeout);
+        let (began, timeout) = (Instant::now(), self.host.timing.append_timeout);
         let send = async |call: pb::CursorCall| {
             let attempt = |node| self.call_cursors_at(node, (topic, id), &call);
             self.at_leader((topic, id), replicas, (began, timeout), attempt).await
@@ -162,7 +161,7 @@ impl<W: World> Appender<W> {
     }
 }
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// At the leader: changes a cursor for a client. With a producer in the call, that takes effect once. `is_repeated`: the client has
     /// sent an earlier attempt, so the stamp must be written even if the change has no effect now.
     #[doc(hidden)]

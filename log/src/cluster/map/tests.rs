@@ -261,7 +261,7 @@ fn removals_are_counted_after_events_and_snapshots() {
     let map = map_after([joined("four", 0), leaves(4), removed(4)]);
     let restored = Arc::new(ClusterMap::default());
     let state = pb::ClusterState::from(&map).encode_to_vec();
-    restored.machine::<crate::world::RealWorld>().install(&state, None).unwrap();
+    restored.machine().install(&state, None).unwrap();
     assert_eq!((restored.removals(), &*restored.get()), (1, &map));
 }
 
@@ -326,9 +326,9 @@ fn map_snapshot_keeps_versions() {
     let map = Arc::new(ClusterMap::default());
     map.get().apply(0, knows(1, FIRST + 1));
     map.get().apply(1, raised(FIRST + 1));
-    let state = (map.machine::<crate::world::RealWorld>().freeze().rest)();
+    let state = (map.machine().freeze().rest)();
     let restored = Arc::new(ClusterMap::default());
-    restored.machine::<crate::world::RealWorld>().install(&state, None).unwrap();
+    restored.machine().install(&state, None).unwrap();
     assert_eq!(restored.get().protocol(), FIRST + 1);
 }
 
@@ -344,9 +344,9 @@ fn map_snapshot_keeps_access_until_it_is_revoked() {
     map.get().apply(1, granted("billing", 2, Some(7)));
     map.get().apply(2, granted("former", 3, None));
     map.get().apply(3, Event::AccessRevoked(pb::AccessRevoked { name: "former".into() }));
-    let state = (map.machine::<crate::world::RealWorld>().freeze().rest)();
+    let state = (map.machine().freeze().rest)();
     let restored = Arc::new(ClusterMap::default());
-    restored.machine::<crate::world::RealWorld>().install(&state, None).unwrap();
+    restored.machine().install(&state, None).unwrap();
     assert_eq!(restored.get().access, map.get().access);
     let known: Vec<_> = restored.get().access.all().into_iter().map(|grant| (grant.name, grant.expires)).collect();
     assert_eq!(known, [("ada".to_owned(), None), ("billing".to_owned(), Some(Timestamp(7)))]);

@@ -4,9 +4,9 @@ use crate::{
     Consistency, Log, LogError, NewRecord, NewTopic,
     cluster::Map,
     id::NodeId,
-    testing::{Sim, SimCluster, SimWorld},
+    testing::{Sim, SimCluster},
     vitals::GroupMembership,
-    world::World,
+    world,
 };
 use corduroy_proto::v1::{PartitionPlanned, cluster_event::Event};
 use futures::future::{join, join_all, select};
@@ -39,7 +39,7 @@ async fn append(cluster: &SimCluster, records: u64) {
 /// Plans replicas of `order/0`, and waits until `node` knows that they are there.
 async fn place(cluster: &SimCluster, node: NodeId, replicas: &[NodeId]) {
     let replicas = replicas.to_vec();
-    let placed = cluster.on(node, async move |log: Log<SimWorld>| {
+    let placed = cluster.on(node, async move |log: Log| {
         let map = &log.controller().map;
         let (topic_id, replaces) = {
             let map = map.get();
@@ -51,16 +51,15 @@ async fn place(cluster: &SimCluster, node: NodeId, replicas: &[NodeId]) {
             let plan = &map.topics["order"].partitions[0];
             (plan.replicas == replicas && plan.target.is_none()).then_some(())
         });
-        assert!(SimWorld::timeout(Duration::from_secs(30), moved).await.is_ok(), "{:?}", map.get().topics);
+        assert!(world::timeout(Duration::from_secs(30), moved).await.is_ok(), "{:?}", map.get().topics);
     });
     placed.await.expect("the node lives");
 }
 
 /// Number of records that a node reads from its own replica, which must have at least `end`.
 async fn count(cluster: &SimCluster, node: NodeId, end: u64) -> u64 {
-    let read = async move |log: Log<SimWorld>| {
-        log.partition("order", 0)?.read(0, u64::MAX, u32::MAX, Consistency::Session(end)).await
-    };
+    let read =
+        async move |log: Log| log.partition("order", 0)?.read(0, u64::MAX, u32::MAX, Consistency::Session(end)).await;
     cluster.on(node, read).await.expect("the node lives").expect("it has a replica").records.len() as u64
 }
 
@@ -72,7 +71,7 @@ fn replica_of_leader_moves_away_and_returns_to_its_log() {
         place(&cluster, spare, &[spare, replicas[1], replicas[2]]).await;
         sim.sleep(SOON).await;
         assert_eq!(count(&cluster, spare, 100).await, 100);
-        let closed = cluster.on(replicas[0], async |log: Log<SimWorld>| log.partition("order", 0).map(drop)).await;
+        let closed = cluster.on(replicas[0], async |log: Log| log.partition("order", 0).map(drop)).await;
         assert!(matches!(closed, Ok(Err(LogError::NotHosted { .. }))), "{closed:?}");
         append(&cluster, 50).await;
         place(&cluster, spare, &replicas).await;
@@ -149,7 +148,7 @@ fn target_is_not_reported_after_members_have_changed() {
     let sim = Sim::seed(34);
     sim.run(async {
         let (cluster, replicas, _) = start(&sim, 3, 1).await;
-        let reported = cluster.on(replicas[0], async |log: Log<SimWorld>| {
+        let reported = cluster.on(replicas[0], async |log: Log| {
             let partition = log.partition("order", 0).unwrap();
             let current = partition.membership();
             let old = GroupMembership::default();
@@ -172,9 +171,9 @@ fn topic_of_single_node_grows_to_three_replicas() {
         for machine in [2, 3] {
             cluster.join(machine).await.unwrap();
         }
-        let grown = cluster.on(1, async |log: Log<SimWorld>| {
+        let grown = cluster.on(1, async |log: Log| {
             let has_three = |map: &Map| (map.topics["order"].partitions[0].replicas.len() == 3).then_some(());
-            let grown = SimWorld::timeout(Duration::from_secs(30), log.controller().map.wait(has_three)).await;
+            let grown = world::timeout(Duration::from_secs(30), log.controller().map.wait(has_three)).await;
             (grown.is_ok(), log.topic("order").map(|topic| topic.replication))
         });
         assert_eq!(grown.await.expect("node 1 lives"), (true, Some(3)));
@@ -237,8 +236,8 @@ fn node_with_wrong_clock_gets_a_replica() {
         let (cluster, replicas, spare) = start(&sim, 3, 10).await;
         sim.set_clock_offset(spare, 60_000_000);
         sim.sleep(Duration::from_secs(3)).await;
-        assert!(!cluster.on(spare, async |log: Log<SimWorld>| log.trusts_clock()).await.expect("the node lives"));
-        let altered = cluster.on(replicas[0], async |log: Log<SimWorld>| log.set_replication("order", 4).await);
+        assert!(!cluster.on(spare, async |log: Log| log.trusts_clock()).await.expect("the node lives"));
+        let altered = cluster.on(replicas[0], async |log: Log| log.set_replication("order", 4).await);
         altered.await.expect("the node lives").unwrap();
         sim.sleep(Duration::from_secs(5)).await;
         assert_eq!(count(&cluster, spare, 10).await, 10);

@@ -29,13 +29,12 @@ use crate::{
     telemetry::AppendMetrics,
     vitals::{Budget, Permit},
     wal::{DiskSpace, Space},
-    world::World,
+    world,
 };
 use bytes::Bytes;
 use corduroy_proto::{Ack, NewRecord, check_keys};
 use futures::TryFutureExt as _;
 use metrics::Counter;
-use openraft_rt::Instant as _;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
 
@@ -129,7 +128,7 @@ impl AppendQueue {
     }
 }
 
-impl<W: World> Partition<W> {
+impl Partition {
     /// Appends records with consecutive offsets. Only the leader accepts them; [`Log::append`](crate::Log::append) works
     /// on every node. [`LogError`] explains each error.
     pub async fn append(&self, records: Vec<NewRecord>) -> Result<Ack, LogError> {
@@ -187,7 +186,7 @@ impl<W: World> Partition<W> {
     pub fn submit(
         &self,
         records: &[NewRecord],
-    ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<W>, LogError> {
+    ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<>, LogError> {
         self.submit_with(records, &AppendOptions::default())
     }
 
@@ -202,7 +201,7 @@ impl<W: World> Partition<W> {
         &self,
         records: &[NewRecord],
         options: &AppendOptions,
-    ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<W>, LogError> {
+    ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<>, LogError> {
         let failures = self.core.append_metrics().map_or_else(Counter::noop, |metrics| metrics.failures.clone());
         let answer = self.core.check_accepts_appends().and_then(|()| self.enqueue(records, options));
         Ok(answer.inspect_err(|_| failures.increment(1))?.inspect_err(move |_| failures.increment(1)))
@@ -220,7 +219,7 @@ impl<W: World> Partition<W> {
         &self,
         records: &[NewRecord],
         options: &AppendOptions,
-    ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<W>, LogError> {
+    ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<>, LogError> {
         let core = &self.core;
         let conditions = core.conditions(records, options)?;
         let bytes = u32::try_from(records.iter().map(NewRecord::size).sum::<u64>()).unwrap_or(u32::MAX);
@@ -260,7 +259,7 @@ pub(crate) fn check_key_placement(
     })
 }
 
-impl<W: World> Core<W> {
+impl Core {
     /// `None` for the topics of the nodes, whose appends are not counted.
     fn append_metrics(&self) -> Option<&AppendMetrics> {
         (!self.topic.starts_with('_')).then_some(&self.host.vitals.telemetry.appends)
@@ -270,11 +269,11 @@ impl<W: World> Core<W> {
     pub(super) fn await_answer<T: Send + 'static>(
         &self,
         answer: oneshot::Receiver<Result<T, LogError>>,
-    ) -> impl Future<Output = Result<T, LogError>> + Send + use<W, T> {
+    ) -> impl Future<Output = Result<T, LogError>> + Send + use<T> {
         let name = self.name();
         let timeout = self.host.timing.append_timeout;
         async move {
-            match W::timeout(timeout, answer).await {
+            match world::timeout(timeout, answer).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(_)) => Err(LogError::UnknownOutcome(format!("{name} stopped before it answered"))),
                 Err(_) => Err(LogError::UnknownOutcome(format!("{name} did not answer within {timeout:?}"))),

@@ -13,11 +13,11 @@ use crate::{
         cursors::{CursorJob, Intent},
         fold::{CursorVerdict, Rejection},
     },
-    world::World,
+    world,
 };
 use corduroy_proto::Timestamp;
 use openraft::impls::ProgressResponder;
-use openraft_rt::{Instant as _, Select2};
+use openraft_rt::Select2;
 use std::{
     collections::VecDeque,
     pin::pin,
@@ -31,7 +31,7 @@ const BATCH_TARGET: usize = 512 << 10;
 const CURSOR_CHANGES: usize = 4096;
 
 /// Starts the two tasks of a partition: the proposer, and the one that answers. They end when the partition is dropped.
-pub(in crate::partition) fn start<W: World>(core: &Arc<Core<W>>, queues: QueueReceivers) {
+pub(in crate::partition) fn start(core: &Arc<Core>, queues: QueueReceivers) {
     let (sender, in_flight) = mpsc::channel(MAX_IN_FLIGHT);
     let sequencer = Arc::new(Mutex::new(Sequencer::default()));
     let proposer = Proposer {
@@ -41,12 +41,12 @@ pub(in crate::partition) fn start<W: World>(core: &Arc<Core<W>>, queues: QueueRe
         taken: VecDeque::new(),
     };
 
-    drop(W::spawn(proposer.run(queues, sender)));
-    drop(W::spawn(settle(Arc::downgrade(core), sequencer, in_flight)));
+    drop(world::spawn(proposer.run(queues, sender)));
+    drop(world::spawn(settle(Arc::downgrade(core), sequencer, in_flight)));
 }
 
-struct Proposer<W: World> {
-    core: Weak<Core<W>>,
+struct Proposer {
+    core: Weak<Core>,
     sequencer: Arc<Mutex<Sequencer>>,
     last_time: Timestamp,
     /// Jobs taken from the queue that did not fit into the last batch.
@@ -72,8 +72,8 @@ enum Work {
     Closed,
 }
 
-impl<W: World> Proposer<W> {
-    async fn run(mut self, mut queues: QueueReceivers, in_flight: mpsc::Sender<InFlight<W>>) {
+impl Proposer {
+    async fn run(mut self, mut queues: QueueReceivers, in_flight: mpsc::Sender<InFlight>) {
         // Cursor changes take turns with appends. Otherwise they would wait for as long as appends are queued.
         let mut is_cursors_turn = false;
         loop {
@@ -82,7 +82,7 @@ impl<W: World> Proposer<W> {
             } else if let Some(job) = self.taken.pop_front() {
                 Work::Append(job)
             } else {
-                queues.next::<W>().await
+                queues.next().await
             };
             is_cursors_turn = matches!(next, Work::Append(_));
 
@@ -104,10 +104,10 @@ impl<W: World> Proposer<W> {
     /// Proposes the first job, joined with others from the queue. `None`: nothing was proposed.
     async fn append(
         &mut self,
-        core: &Arc<Core<W>>,
+        core: &Arc<Core>,
         first: AppendJob,
         queue: &mut mpsc::UnboundedReceiver<AppendJob>,
-    ) -> Option<InFlight<W>> {
+    ) -> Option<InFlight> {
         let term = match await_term_start(core).await {
             Ok(term) => term,
             Err(error) => {
@@ -125,7 +125,7 @@ impl<W: World> Proposer<W> {
                 return None;
             }
             Admission::RefusedIfLeader(error) => {
-                drop(W::spawn(refuse_if_leader(core.clone(), term, first, error)));
+                drop(world::spawn(refuse_if_leader(core.clone(), term, first, error)));
                 return None;
             }
         }
@@ -152,10 +152,10 @@ impl<W: World> Proposer<W> {
 
     async fn change_cursors(
         &mut self,
-        core: &Arc<Core<W>>,
+        core: &Arc<Core>,
         first: CursorJob,
         queue: &mut mpsc::UnboundedReceiver<CursorJob>,
-    ) -> Option<InFlight<W>> {
+    ) -> Option<InFlight> {
         let mut size = first.change.len();
         let mut jobs = vec![first];
         while jobs.len() < CURSOR_CHANGES
@@ -190,7 +190,7 @@ impl<W: World> Proposer<W> {
     }
 
     /// Answers the changes that need no entry, such as the commits of an idle consumer. Returns the others, which count as in flight.
-    fn answer_changes_without_effect(&self, core: &Arc<Core<W>>, term: Term, jobs: Vec<CursorJob>) -> Vec<CursorJob> {
+    fn answer_changes_without_effect(&self, core: &Arc<Core>, term: Term, jobs: Vec<CursorJob>) -> Vec<CursorJob> {
         let mut sequencer = self.sequencer.lock().expect("no panic while it is locked");
         sequencer.start_term(term);
 
@@ -210,17 +210,17 @@ impl<W: World> Proposer<W> {
         }
 
         if !answers.is_empty() {
-            drop(W::spawn(answer_if_leader(core.clone(), term, answers)));
+            drop(world::spawn(answer_if_leader(core.clone(), term, answers)));
         }
         to_propose
     }
 
     /// Sets the log time of the next batch. Everything of earlier terms is applied, so log time cannot decrease.
-    fn advance_time(&mut self, core: &Core<W>) {
+    fn advance_time(&mut self, core: &Core) {
         self.last_time = core.host.vitals.time().estimate.max(core.applied.time()).max(self.last_time);
     }
 
-    async fn propose(&self, core: &Core<W>, term: Term, batch: Batch) -> Result<OutcomeReceiver<W>, LogError> {
+    async fn propose(&self, core: &Core, term: Term, batch: Batch) -> Result<OutcomeReceiver, LogError> {
         let (responder, outcome) = ProgressResponder::complete_only();
         match core.raft.write(core.mark_unconfirmed_time(batch)).with_leader(term).responder(responder).await {
             Ok(()) => Ok(outcome),
@@ -229,7 +229,7 @@ impl<W: World> Proposer<W> {
     }
 
     /// Decides how to proceed with an append.
-    fn classify(&self, core: &Core<W>, term: Term, job: &AppendJob) -> Admission {
+    fn classify(&self, core: &Core, term: Term, job: &AppendJob) -> Admission {
         if let Some(stamp) = &job.conditions.producer {
             let mut sequencer = self.sequencer.lock().expect("no panic while it is locked");
             sequencer.start_term(term);
@@ -299,21 +299,21 @@ impl<W: World> Proposer<W> {
 }
 
 /// Refuses an append after a majority has confirmed that this node still leads in `term`.
-async fn refuse_if_leader<W: World>(core: Arc<Core<W>>, term: Term, job: AppendJob, error: LogError) {
+async fn refuse_if_leader(core: Arc<Core>, term: Term, job: AppendJob, error: LogError) {
     let answer = confirm_in_time(&core, term).await.err().unwrap_or(error);
     refuse(vec![job], &answer);
 }
 
 /// Answers cursor changes after a majority has confirmed that this node still leads in `term`. A newer leader may have other cursors.
-async fn answer_if_leader<W: World>(core: Arc<Core<W>>, term: Term, answers: Vec<(CursorJob, CursorVerdict)>) {
+async fn answer_if_leader(core: Arc<Core>, term: Term, answers: Vec<(CursorJob, CursorVerdict)>) {
     match confirm_in_time(&core, term).await {
         Ok(()) => answers.into_iter().for_each(|(job, verdict)| job.answer(verdict)),
         Err(error) => answers.into_iter().for_each(|(job, _)| job.refuse(&error)),
     }
 }
 
-async fn confirm_in_time<W: World>(core: &Core<W>, term: Term) -> Result<(), LogError> {
-    match W::timeout(core.host.timing.read_timeout, core.confirm_leadership(term)).await {
+async fn confirm_in_time(core: &Core, term: Term) -> Result<(), LogError> {
+    match world::timeout(core.host.timing.read_timeout, core.confirm_leadership(term)).await {
         Ok(confirmed) => confirmed,
         Err(_) => {
             Err(LogError::Unavailable(format!("{}: no majority confirmed that this node is the leader", core.name())))
@@ -323,9 +323,9 @@ async fn confirm_in_time<W: World>(core: &Core<W>, term: Term) -> Result<(), Log
 
 impl QueueReceivers {
     /// Waits for the next job of either queue.
-    async fn next<W: World>(&mut self) -> Work {
+    async fn next(&mut self) -> Work {
         let QueueReceivers { appends, cursors } = self;
-        let next = W::select2(pin!(appends.recv()), pin!(cursors.recv())).await;
+        let next = world::select2(pin!(appends.recv()), pin!(cursors.recv())).await;
         match next {
             Select2::First(Some(job)) => Work::Append(job),
             Select2::Second(Some(job)) => Work::Cursors(job),
@@ -335,19 +335,19 @@ impl QueueReceivers {
 }
 
 /// The term in which this node leads, once all entries of earlier terms are applied.
-async fn await_term_start<W: World>(core: &Core<W>) -> Result<Term, LogError> {
+async fn await_term_start(core: &Core) -> Result<Term, LogError> {
     let term = core.raft.as_leader().map_err(|elsewhere| core.not_leader(elsewhere.leader_id))?.term();
     core.wake_for_write().await;
     core.check_running()?;
 
     let started = core.applied.wait(|applied| applied.term() >= term);
-    match W::timeout(core.answer_limit(), started).await {
+    match world::timeout(core.answer_limit(), started).await {
         Ok(()) => Ok(term),
         Err(_) => Err(core.not_leader(None)),
     }
 }
 
-impl<W: World> Core<W> {
+impl Core {
     /// The reason why an append is certain to be rejected, so that it needs no entry. The end of a partition and the last offset of a key
     /// never decrease, so an expectation below them is certain to fail. One above them must be proposed, because batches in flight may
     /// fulfil it.

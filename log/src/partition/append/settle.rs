@@ -10,14 +10,14 @@ use crate::{
         fold::{Rejection, Verdict},
     },
     raft::{ApplyResult, TypeConfig},
-    world::World,
+    world::{self, Instant, Tasks},
 };
 use corduroy_proto::Ack;
 use openraft::{
     error::ClientWriteError,
     raft::{ClientWriteResponse, ClientWriteResult},
 };
-use openraft_rt::{AsyncRuntime, Instant, Select2};
+use openraft_rt::{AsyncRuntime, Select2};
 use std::{
     sync::{Arc, Mutex, Weak},
     time::Duration,
@@ -27,16 +27,16 @@ use tokio::sync::mpsc;
 /// How often to check whether the leader of a batch without an outcome still leads.
 const LEADERSHIP_CHECK: Duration = Duration::from_millis(100);
 
-type Outcome<W> = ClientWriteResult<TypeConfig<W>>;
-pub(in crate::partition) type OutcomeReceiver<W> =
-    <<<W as World>::Tasks as AsyncRuntime>::Oneshot as openraft_rt::Oneshot>::Receiver<Outcome<W>>;
+type Outcome = ClientWriteResult<TypeConfig>;
+pub(in crate::partition) type OutcomeReceiver =
+    <<Tasks as AsyncRuntime>::Oneshot as openraft_rt::Oneshot>::Receiver<Outcome>;
 
 /// A proposed batch that waits for its outcome.
-pub(super) struct InFlight<W: World> {
+pub(super) struct InFlight {
     pub jobs: Jobs,
     pub term: Term,
     /// `None`: nothing was proposed, because the append is a duplicate.
-    pub outcome: Option<OutcomeReceiver<W>>,
+    pub outcome: Option<OutcomeReceiver>,
 }
 
 /// The jobs to answer.
@@ -54,10 +54,10 @@ pub(super) fn refuse(jobs: Vec<AppendJob>, error: &LogError) {
 }
 
 /// Answers the jobs of each batch in the order of their proposals, until the partition is dropped.
-pub(super) async fn settle<W: World>(
-    core: Weak<Core<W>>,
+pub(super) async fn settle(
+    core: Weak<Core>,
     sequencer: Arc<Mutex<Sequencer>>,
-    mut in_flight: mpsc::Receiver<InFlight<W>>,
+    mut in_flight: mpsc::Receiver<InFlight>,
 ) {
     while let Some(InFlight { jobs, term, outcome }) = in_flight.recv().await {
         let Some(core) = core.upgrade() else { return };
@@ -84,10 +84,10 @@ pub(super) async fn settle<W: World>(
     }
 }
 
-pub(in crate::partition) type Response<W> = Result<ClientWriteResponse<TypeConfig<W>>, LogError>;
+pub(in crate::partition) type Response = Result<ClientWriteResponse<TypeConfig>, LogError>;
 
 /// Tells the sequencer whether the batch was accepted.
-fn update_sequencer<W: World>(sequencer: &Mutex<Sequencer>, term: Term, jobs: &[AppendJob], outcome: &Response<W>) {
+fn update_sequencer(sequencer: &Mutex<Sequencer>, term: Term, jobs: &[AppendJob], outcome: &Response) {
     let accepted = outcome.as_ref().is_ok_and(|response| response.data.verdict == Verdict::Accepted);
     let mut sequencer = sequencer.lock().expect("no panic while it is locked");
     for stamp in jobs.iter().filter_map(|job| job.conditions.producer) {
@@ -95,7 +95,7 @@ fn update_sequencer<W: World>(sequencer: &Mutex<Sequencer>, term: Term, jobs: &[
     }
 }
 
-impl<W: World> Core<W> {
+impl Core {
     fn answer_appends(&self, jobs: Vec<AppendJob>, outcome: Result<ApplyResult, LogError>, term: Term) {
         let ApplyResult { base, time, verdict, .. } = match outcome {
             Ok(applied) => applied,
@@ -218,21 +218,17 @@ impl<W: World> Core<W> {
 
 /// Waits for the outcome of a batch. If the leader was deposed, the outcome may never arrive; if it is cut off or its entries reach no
 /// majority, it arrives too late for the caller. In these cases this returns [`LogError::UnknownOutcome`].
-pub(in crate::partition) async fn await_outcome<W: World>(
-    core: &Core<W>,
-    term: Term,
-    mut outcome: OutcomeReceiver<W>,
-) -> Response<W> {
-    let start = W::now();
+pub(in crate::partition) async fn await_outcome(core: &Core, term: Term, mut outcome: OutcomeReceiver) -> Response {
+    let start = Instant::now();
     let mut deposed = false;
     loop {
         let cut_off = || format!("{}: the leader of term {term} is cut off from a majority", core.name());
         // Once no majority answers or takes entries, the remaining batches are given up without waiting again.
         let hopeless = core.stall_reason().or_else(|| core.is_cut_off(term).then(cut_off));
         let time_limit = if hopeless.is_some() { Duration::ZERO } else { LEADERSHIP_CHECK };
-        let time_limit = W::sleep(time_limit);
+        let time_limit = world::sleep(time_limit);
 
-        match W::select2(&mut outcome, std::pin::pin!(time_limit)).await {
+        match world::select2(&mut outcome, std::pin::pin!(time_limit)).await {
             Select2::First(Ok(Ok(response))) => return Ok(response),
             Select2::First(Ok(Err(ClientWriteError::ForwardToLeader(elsewhere)))) => {
                 return Err(core.not_leader(elsewhere.leader_id));
@@ -258,7 +254,7 @@ pub(in crate::partition) async fn await_outcome<W: World>(
     }
 }
 
-impl<W: World> Core<W> {
+impl Core {
     /// Whether this node still believes to lead in `term`, but no majority has answered it for a long time. Never true
     /// for the only voter, which is a majority by itself.
     pub(in crate::partition) fn is_cut_off(&self, term: Term) -> bool {

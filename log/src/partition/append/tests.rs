@@ -31,7 +31,7 @@ fn appends_at_cut_off_leader_fail_or_have_unknown_outcome() {
             let (sim, cluster) = (sim.clone(), cluster.clone());
             async move {
                 sim.sleep(10 * MS * n).await;
-                let append = async |log: Log<_>| log.partition("order", 0)?.append(vec![NewRecord::new("x")]).await;
+                let append = async |log: Log| log.partition("order", 0)?.append(vec![NewRecord::new("x")]).await;
                 let answer = cluster.on(leader, append).await.unwrap();
                 (answer, sim.elapsed() - 10 * MS * n)
             }
@@ -44,7 +44,7 @@ fn appends_at_cut_off_leader_fail_or_have_unknown_outcome() {
         assert!(answers.iter().all(|(_, at)| *at < began + 1000 * MS), "{answers:?}");
         // By then the others have a new leader.
         sim.heal_all();
-        let other = cluster.on(others[0], async |log: Log<_>| log.partition("order", 0).unwrap().info()).await;
+        let other = cluster.on(others[0], async |log: Log| log.partition("order", 0).unwrap().info()).await;
         assert!(other.unwrap().leader.is_some_and(|now| now != leader));
     });
 }

@@ -19,7 +19,6 @@ use crate::{
     id::{LogId, Offset, PartitionId},
     partition::fold::LogPosition,
     wal::{EntryKind, PartitionLog},
-    world::World,
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
 use corduroy_proto::v1 as pb;
@@ -232,8 +231,8 @@ impl ArchiveDamage {
 }
 
 /// The entries for the archive of a new base: those of the `old` base's archive, and of the log up to the `new` one.
-pub(super) fn kept_entries<'a, W: World>(
-    log: &'a PartitionLog<W>,
+pub(super) fn kept_entries<'a>(
+    log: &'a PartitionLog,
     old: Option<Base>,
     new: &'a pb::PartitionSnapshot,
     start: LogStart,
@@ -252,8 +251,8 @@ pub(super) fn kept_entries<'a, W: World>(
 }
 
 /// Iterates over the accepted batches in a part of a log that have records or are command batches.
-struct AcceptedEntries<'a, W: World> {
-    log: &'a PartitionLog<W>,
+struct AcceptedEntries<'a> {
+    log: &'a PartitionLog,
     next: LogPosition,
     end: LogPosition,
     /// As [`Fold::rejected`](crate::partition::fold::Fold::rejected) returns them.
@@ -261,7 +260,7 @@ struct AcceptedEntries<'a, W: World> {
     ready: VecDeque<ArchivedEntry>,
 }
 
-impl<W: World> AcceptedEntries<'_, W> {
+impl AcceptedEntries<'_> {
     fn read(&mut self) -> io::Result<()> {
         let entries = self.log.entries(self.next.index..self.end.index, READ_BYTES)?;
         if entries.first().is_none_or(|first| first.id.index != self.next.index) {
@@ -290,7 +289,7 @@ impl<W: World> AcceptedEntries<'_, W> {
     }
 }
 
-impl<W: World> Iterator for AcceptedEntries<'_, W> {
+impl Iterator for AcceptedEntries<'_> {
     type Item = io::Result<ArchivedEntry>;
 
     fn next(&mut self) -> Option<Self::Item> {

@@ -15,7 +15,7 @@ use crate::{
     partition::AppliedState,
     producer::KeyDigest,
     wal::{EntryKind, LogHash, PartitionLog},
-    world::{Disk, Tasks, World},
+    world::{self, Disk},
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
@@ -46,16 +46,12 @@ pub(crate) struct BaseImage {
 }
 
 impl BaseImage {
-    fn read<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64) -> Result<Self, ReadError> {
+    fn read(store: &Store, partition: PartitionId, index: u64) -> Result<Self, ReadError> {
         BaseImage::open(store, partition, &store.verify(partition, index)?)
     }
 
     /// Opens the files that a state names, and does not verify them.
-    fn open<D: Disk>(
-        store: &Store<D>,
-        partition: PartitionId,
-        state: &pb::PartitionSnapshot,
-    ) -> Result<Self, ReadError> {
+    fn open(store: &Store, partition: PartitionId, state: &pb::PartitionSnapshot) -> Result<Self, ReadError> {
         let table = state.table.as_ref().map(|named| store.open_table(partition, named)).transpose()?;
         let archive = store.open_archive(partition, state)?.map(|Archive(file)| file);
         Ok(BaseImage { files: [table, archive], ..BaseImage::without_files(state) })
@@ -103,20 +99,20 @@ impl BaseImage {
     }
 
     /// As [`BaseImage::chunk`], but the files are read on a blocking thread.
-    pub(crate) async fn read_chunk<W: World>(&self, offset: u64) -> io::Result<pb::SnapshotChunk> {
+    pub(crate) async fn read_chunk(&self, offset: u64) -> io::Result<pb::SnapshotChunk> {
         if offset < self.state.len() as u64 {
             return self.chunk(offset);
         }
         let image = self.clone();
-        <W::Tasks as AsyncRuntime>::spawn_blocking(move || image.chunk(offset)).await?
+        world::spawn_blocking(move || image.chunk(offset)).await?
     }
 }
 
-impl<W: World> Checkpoints<W> {
+impl Checkpoints {
     /// Finds the base of a purged log. `restored` is the checkpoint that `applied` has.
     pub(super) fn restore_base(
         &self,
-        log: &PartitionLog<W>,
+        log: &PartitionLog,
         applied: &AppliedState,
         restored: Option<CheckpointSummary>,
     ) -> Result<(), RestoreError> {
@@ -154,7 +150,7 @@ impl<W: World> Checkpoints<W> {
     /// is never used again. With `start`, the entries from there up to the checkpoint are copied into its archive.
     pub(crate) async fn prepare_base(
         &self,
-        log: &PartitionLog<W>,
+        log: &PartitionLog,
         applied: &Arc<AppliedState>,
         index: u64,
         start: Option<LogStart>,
@@ -167,7 +163,7 @@ impl<W: World> Checkpoints<W> {
     /// which must be empty. If that is much, the result is at an earlier entry.
     pub(crate) async fn replay_base(
         &self,
-        log: &PartitionLog<W>,
+        log: &PartitionLog,
         applied: &Arc<AppliedState>,
         scratch: AppliedState,
         index: u64,
@@ -198,7 +194,7 @@ impl<W: World> Checkpoints<W> {
             let image = scratch.image().expect("it has a base or an entry");
             let index = image.reached().0;
             if !store.read_summaries(partition)?.iter().any(|at| at.last.index == index) {
-                store.write_replayed(partition, image).map_err(|error| writer::report::<W>(partition, error))?;
+                store.write_replayed(partition, image).map_err(|error| writer::report(partition, error))?;
             }
             prepare_base(store, &log, applied, index, start)
         })
@@ -206,7 +202,7 @@ impl<W: World> Checkpoints<W> {
     }
 
     /// Removes the checkpoints before the one after which the durable log begins.
-    pub(crate) async fn remove_before_base(&self, log: &PartitionLog<W>) -> io::Result<()> {
+    pub(crate) async fn remove_before_base(&self, log: &PartitionLog) -> io::Result<()> {
         let partition = log.id();
         let Some(base) = log.purged_durably().filter(|base| Some(base.index) > self.store.base(partition)) else {
             return Ok(());
@@ -267,7 +263,7 @@ impl<W: World> Checkpoints<W> {
             read.map_err(|error| match lost_base(store, partition, index, error) {
                 Ok(halt) if store.is_base(partition, index) => {
                     let error = io::Error::new(io::ErrorKind::InvalidData, halt.to_string());
-                    W::Tasks::halt(halt);
+                    world::halt(halt);
                     error
                 }
                 Ok(_) => io::Error::other("the base has changed"),
@@ -305,7 +301,7 @@ impl<W: World> Checkpoints<W> {
         chunk: pb::SnapshotChunk,
     ) -> io::Result<Option<ReceivedSnapshot>> {
         self.run_for(applied, move |store, applied| {
-            store.receive(partition, applied, chunk).map_err(|error| writer::report::<W>(partition, error))
+            store.receive(partition, applied, chunk).map_err(|error| writer::report(partition, error))
         })
         .await
     }
@@ -316,7 +312,7 @@ impl<W: World> Checkpoints<W> {
     /// it. After a later crash, both are there.
     pub(crate) async fn install(
         &self,
-        log: &PartitionLog<W>,
+        log: &PartitionLog,
         applied: &Arc<AppliedState>,
         ReceivedSnapshot { state, table, archive }: ReceivedSnapshot,
     ) -> io::Result<()> {
@@ -342,7 +338,7 @@ impl<W: World> Checkpoints<W> {
     }
 }
 
-fn keys_in_conditions<W: World>(log: &PartitionLog<W>, mut rest: Range<u64>) -> io::Result<BTreeSet<KeyDigest>> {
+fn keys_in_conditions(log: &PartitionLog, mut rest: Range<u64>) -> io::Result<BTreeSet<KeyDigest>> {
     let mut keys = BTreeSet::new();
     while !rest.is_empty() {
         let entries = log.entries(rest.clone(), READ_BYTES)?;
@@ -358,9 +354,9 @@ fn keys_in_conditions<W: World>(log: &PartitionLog<W>, mut rest: Range<u64>) -> 
     Ok(keys)
 }
 
-fn prepare_base<W: World>(
-    store: &Store<W::Disk>,
-    log: &PartitionLog<W>,
+fn prepare_base(
+    store: &Store,
+    log: &PartitionLog,
     applied: &AppliedState,
     index: u64,
     start: Option<LogStart>,
@@ -370,13 +366,13 @@ fn prepare_base<W: World>(
 
     // A checkpoint has an archive already if the node stopped before its purge.
     if state.archive.take().is_some() {
-        store.rewrite(partition, &state).map_err(|error| writer::report::<W>(partition, error))?;
+        store.rewrite(partition, &state).map_err(|error| writer::report(partition, error))?;
     }
     if let Some(start) = start {
         let stopped = || Err(io::Error::other("the replica has stopped"));
         let entries = kept_entries(log, applied.base_with_archive(), &state, start)?;
         let entries = entries.map(|entry| if applied.is_closed() { stopped() } else { entry });
-        store.add_archive(partition, &state, start, entries).map_err(|error| writer::report::<W>(partition, error))?;
+        store.add_archive(partition, &state, start, entries).map_err(|error| writer::report(partition, error))?;
         state = store.read(partition, index).map_err(io::Error::other)?;
     }
 
@@ -386,11 +382,7 @@ fn prepare_base<W: World>(
 }
 
 /// Reads a checkpoint with its files, and compares it with the log.
-fn verify_for_base<W: World>(
-    store: &Store<W::Disk>,
-    log: &PartitionLog<W>,
-    index: u64,
-) -> io::Result<pb::PartitionSnapshot> {
+fn verify_for_base(store: &Store, log: &PartitionLog, index: u64) -> io::Result<pb::PartitionSnapshot> {
     let partition = log.id();
     let verified = match store.verify(partition, index) {
         Ok(snapshot) => check_log(log, &snapshot)?.map(|()| snapshot),
@@ -403,16 +395,12 @@ fn verify_for_base<W: World>(
     })
 }
 
-fn open_base<D: Disk>(
-    store: &Store<D>,
-    partition: PartitionId,
-    state: &pb::PartitionSnapshot,
-) -> Result<Base, ReadError> {
+fn open_base(store: &Store, partition: PartitionId, state: &pb::PartitionSnapshot) -> Result<Base, ReadError> {
     Ok(Base { summary: CheckpointSummary::of(state), archive: store.open_archive(partition, state)? })
 }
 
 /// The reason to halt for a base that cannot be read. The error: the base may be intact, or can be repaired.
-fn lost_base<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64, error: ReadError) -> io::Result<Halt> {
+fn lost_base(store: &Store, partition: PartitionId, index: u64, error: ReadError) -> io::Result<Halt> {
     let halt = match error {
         ReadError::Io(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         ReadError::ArchiveBlock(error) => return Err(error),
@@ -423,13 +411,13 @@ fn lost_base<D: Disk>(store: &Store<D>, partition: PartitionId, index: u64, erro
 }
 
 /// The checkpoints of a node that is not running. Changes nothing.
-pub(crate) struct OfflineCheckpoints<D: Disk> {
-    store: Store<D>,
+pub(crate) struct OfflineCheckpoints {
+    store: Store,
     names: Vec<FileName>,
 }
 
-impl<D: Disk> OfflineCheckpoints<D> {
-    pub(crate) fn new(disk: &D, data_dir: &Path, owner: Owner) -> Self {
+impl OfflineCheckpoints {
+    pub(crate) fn new(disk: &Arc<dyn Disk>, data_dir: &Path, owner: Owner) -> Self {
         let store = Store::new(disk.clone(), data_dir, owner, None);
         // Reading a base reports the error, if one is needed.
         let names = disk.list(&store.dir).unwrap_or_default().iter().filter_map(|name| FileName::parse(name)).collect();

@@ -52,7 +52,7 @@ use crate::{
     id::{LogId, PartitionId},
     raft::log_id_from_wire,
     wal::PartitionLog,
-    world::{Tasks, World},
+    world::{self, Disk},
 };
 use corduroy_proto::v1 as pb;
 use std::{fmt, io, path::Path, sync::Arc};
@@ -62,18 +62,13 @@ use tokio::sync::{mpsc, oneshot};
 const QUEUE_LEN: usize = 16;
 
 /// The checkpoints of a node. Clones share them.
-pub(crate) struct Checkpoints<W: World> {
-    store: Arc<Store<W::Disk>>,
-    jobs: mpsc::Sender<Job<W::Disk>>,
+#[derive(Clone)]
+pub(crate) struct Checkpoints {
+    store: Arc<Store>,
+    jobs: mpsc::Sender<Job>,
 }
 
-impl<W: World> Clone for Checkpoints<W> {
-    fn clone(&self) -> Self {
-        Checkpoints { store: self.store.clone(), jobs: self.jobs.clone() }
-    }
-}
-
-impl<W: World> fmt::Debug for Checkpoints<W> {
+impl fmt::Debug for Checkpoints {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Checkpoints").field("store", &self.store).finish_non_exhaustive()
     }
@@ -98,17 +93,17 @@ impl RestoreError {
     }
 }
 
-impl<W: World> Checkpoints<W> {
+impl Checkpoints {
     /// Opens the `checkpoints` folder of a data directory, which the caller must have locked, and starts the writer.
-    pub(crate) fn open(disk: W::Disk, data_dir: &Path, owner: Owner) -> Result<Self, OpenError> {
-        let store = Arc::new(Store::open(disk, data_dir, owner, W::Tasks::halt)?);
+    pub(crate) fn open(disk: Arc<dyn Disk>, data_dir: &Path, owner: Owner) -> Result<Self, OpenError> {
+        let store = Arc::new(Store::open(disk, data_dir, owner, world::halt)?);
         let (jobs, queue) = mpsc::channel(QUEUE_LEN);
-        W::Tasks::spawn_dedicated("checkpoints", writer::run(store.clone(), queue));
+        world::spawn_dedicated("checkpoints", writer::run(store.clone(), queue));
         Ok(Checkpoints { store, jobs })
     }
 
     /// Installs the newest checkpoint that verifies and fits the log into `applied`, which must be new. Returns its last entry.
-    pub(crate) fn restore(&self, log: &PartitionLog<W>, applied: &AppliedState) -> Result<Option<LogId>, RestoreError> {
+    pub(crate) fn restore(&self, log: &PartitionLog, applied: &AppliedState) -> Result<Option<LogId>, RestoreError> {
         let mut is_rebuilt = false;
         let snapshot = self.restore_newest(log, applied, &mut is_rebuilt)?;
         self.store.set_restored(log.id(), snapshot.as_ref());
@@ -124,7 +119,7 @@ impl<W: World> Checkpoints<W> {
 
     fn restore_newest(
         &self,
-        log: &PartitionLog<W>,
+        log: &PartitionLog,
         applied: &AppliedState,
         is_rebuilt: &mut bool,
     ) -> Result<Option<pb::PartitionSnapshot>, RestoreError> {
@@ -153,7 +148,7 @@ impl<W: World> Checkpoints<W> {
     /// `Ok(Err(_))`: the checkpoint cannot be used. The caller decides whether to skip it or to halt.
     fn try_restore(
         &self,
-        log: &PartitionLog<W>,
+        log: &PartitionLog,
         index: u64,
         applied: &AppliedState,
     ) -> io::Result<Result<pb::PartitionSnapshot, ReadError>> {
@@ -180,21 +175,16 @@ impl<W: World> Checkpoints<W> {
 
     /// Writes a checkpoint from an image of the applied state. Applied entries may be committed by the other replicas alone, so this first
     /// waits until they are synced here, too (R36).
-    pub(crate) async fn take(
-        &self,
-        log: &PartitionLog<W>,
-        applied: &Arc<AppliedState>,
-        image: Image,
-    ) -> io::Result<()> {
+    pub(crate) async fn take(&self, log: &PartitionLog, applied: &Arc<AppliedState>, image: Image) -> io::Result<()> {
         log.flushed().await?;
         let partition = log.id();
-        self.run_for(applied, move |store, applied| writer::save::<W>(store, partition, applied, image)).await
+        self.run_for(applied, move |store, applied| writer::save(store, partition, applied, image)).await
     }
 
     /// Runs a job on the writer's thread, after all earlier ones.
     async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Store<W::Disk>) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Store) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let (done, answer) = oneshot::channel();
         // The receiver may be gone.
@@ -208,10 +198,10 @@ impl<W: World> Checkpoints<W> {
     async fn run_for<T: Send + 'static>(
         &self,
         applied: &Arc<AppliedState>,
-        work: impl FnOnce(&Store<W::Disk>, &AppliedState) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Store, &AppliedState) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let applied = applied.clone();
-        let run = move |store: &Store<W::Disk>| match applied.has_stopped_checkpoints() {
+        let run = move |store: &Store| match applied.has_stopped_checkpoints() {
             true => Err(io::Error::other("the replica has left this node, or its service does not run here")),
             false => work(store, &applied),
         };
@@ -242,7 +232,7 @@ impl<W: World> Checkpoints<W> {
 }
 
 /// Checks that the log has the last entry of the checkpoint, with the same log hash. `Ok(Err(_))` tells why not.
-fn check_log<W: World>(log: &PartitionLog<W>, snapshot: &pb::PartitionSnapshot) -> io::Result<Result<(), String>> {
+fn check_log(log: &PartitionLog, snapshot: &pb::PartitionSnapshot) -> io::Result<Result<(), String>> {
     let last = snapshot.last.as_ref().map(log_id_from_wire).unwrap_or_default();
     let found = log.log_id(last.index);
     if found != Some(last) {

@@ -8,9 +8,8 @@ use crate::{
     id::PartitionId,
     partition::AppliedState,
     wal::{PartitionLog, Wal},
-    world::{InstantOf, World},
+    world::{self, Instant},
 };
-use openraft_rt::Instant;
 use std::{
     collections::BTreeMap,
     io,
@@ -58,16 +57,16 @@ impl Policy {
 }
 
 /// A partition, and the state of its last checkpoint.
-struct WatchedPartition<W: World> {
+struct WatchedPartition {
     applied: Arc<AppliedState>,
-    log: PartitionLog<W>,
+    log: PartitionLog,
     index: Option<u64>,
     bytes: u64,
     segment: u64,
-    at: InstantOf<W>,
+    at: Instant,
 }
 
-impl<W: World> WatchedPartition<W> {
+impl WatchedPartition {
     fn since(&self, segment: u64) -> SinceCheckpoint {
         let (last, bytes) = self.applied.progress();
         SinceCheckpoint {
@@ -80,47 +79,42 @@ impl<W: World> WatchedPartition<W> {
 }
 
 /// Writes checkpoints of all partitions of a node when they are due. Clones share one scheduler.
-pub(crate) struct Scheduler<W: World> {
-    inner: Arc<Inner<W>>,
+#[derive(Clone)]
+pub(crate) struct Scheduler {
+    inner: Arc<Inner>,
 }
 
-struct Inner<W: World> {
-    checkpoints: Checkpoints<W>,
-    wal: Wal<W>,
+struct Inner {
+    checkpoints: Checkpoints,
+    wal: Wal,
     policy: Policy,
-    watched: Mutex<BTreeMap<PartitionId, WatchedPartition<W>>>,
+    watched: Mutex<BTreeMap<PartitionId, WatchedPartition>>,
     closed: AtomicBool,
 }
 
-impl<W: World> Clone for Scheduler<W> {
-    fn clone(&self) -> Self {
-        Scheduler { inner: self.inner.clone() }
-    }
-}
-
-impl<W: World> Scheduler<W> {
+impl Scheduler {
     /// Starts the scheduler, without partitions.
-    pub(crate) fn start(checkpoints: Checkpoints<W>, wal: Wal<W>, policy: Policy) -> Self {
+    pub(crate) fn start(checkpoints: Checkpoints, wal: Wal, policy: Policy) -> Self {
         let watched = Mutex::default();
         let closed = AtomicBool::new(false);
         let scheduler = Scheduler { inner: Arc::new(Inner { checkpoints, wal, policy, watched, closed }) };
-        drop(W::spawn(scheduler.clone().run()));
+        drop(world::spawn(scheduler.clone().run()));
         scheduler
     }
 
-    pub(crate) fn checkpoints(&self) -> &Checkpoints<W> {
+    pub(crate) fn checkpoints(&self) -> &Checkpoints {
         &self.inner.checkpoints
     }
 
-    fn watched(&self) -> MutexGuard<'_, BTreeMap<PartitionId, WatchedPartition<W>>> {
+    fn watched(&self) -> MutexGuard<'_, BTreeMap<PartitionId, WatchedPartition>> {
         self.inner.watched.lock().expect("no panic while it is locked")
     }
 
     /// Adds a partition whose applied state is that of its last checkpoint.
-    pub(crate) fn watch(&self, applied: Arc<AppliedState>, log: PartitionLog<W>) {
+    pub(crate) fn watch(&self, applied: Arc<AppliedState>, log: PartitionLog) {
         let (last, bytes) = applied.progress();
         let segment = self.inner.wal.stats().segment;
-        let at = W::now();
+        let at = Instant::now();
         let index = last.map(|id| id.index);
         let watched = WatchedPartition { index, bytes, segment, at, applied, log };
         self.watched().insert(watched.log.id(), watched);
@@ -147,7 +141,7 @@ impl<W: World> Scheduler<W> {
                 self.checkpoint(partition).await;
             }
         };
-        if W::timeout(SHUTDOWN_LIMIT, all).await.is_err() {
+        if world::timeout(SHUTDOWN_LIMIT, all).await.is_err() {
             tracing::info!("no time left for checkpoints; the next start applies more of the log instead");
         }
         self.inner.checkpoints.close().await;
@@ -158,13 +152,13 @@ impl<W: World> Scheduler<W> {
         let mut last = None;
         let mut pause = CHECK_INTERVAL;
         loop {
-            W::sleep(pause).await;
+            world::sleep(pause).await;
             if self.inner.closed.load(Ordering::Acquire) {
                 return;
             }
             pause = match self.next_due(last) {
                 Some(partition) => {
-                    let began = W::now();
+                    let began = Instant::now();
                     let taken = self.checkpoint(partition).await;
                     last = Some(partition);
                     // The usual reason for a failure is a full disk, which affects all partitions, so wait.
@@ -198,7 +192,7 @@ impl<W: World> Scheduler<W> {
             tracing::debug!(%partition, %error, "no checkpoint");
         }
         if let Some(watched) = self.watched().get_mut(&partition) {
-            watched.at = W::now();
+            watched.at = Instant::now();
             if let Ok((index, bytes)) = taken {
                 (watched.index, watched.bytes, watched.segment) = (Some(index), bytes, segment);
             }
@@ -207,7 +201,7 @@ impl<W: World> Scheduler<W> {
     }
 
     /// Returns the index of the last entry in the checkpoint, and the total size of the batches up to it.
-    async fn take(&self, applied: &Arc<AppliedState>, log: &PartitionLog<W>) -> io::Result<(u64, u64)> {
+    async fn take(&self, applied: &Arc<AppliedState>, log: &PartitionLog) -> io::Result<(u64, u64)> {
         let nothing = || io::Error::new(io::ErrorKind::NotFound, "no entry has been applied");
         let image = applied.image().ok_or_else(nothing)?;
         let reached = image.reached();

@@ -164,8 +164,8 @@ impl PartitionFiles {
 
 /// The `checkpoints` folder of a data directory.
 #[derive(Debug)]
-pub(crate) struct Store<D: Disk> {
-    disk: D,
+pub(crate) struct Store {
+    disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     owner: Owner,
     /// Halts the node when a table that is in use cannot be read. `None`: the node does not run, and its files are only read.
@@ -173,18 +173,18 @@ pub(crate) struct Store<D: Disk> {
     pub(super) damage: Arc<ArchiveDamage>,
     files: Mutex<BTreeMap<PartitionId, PartitionFiles>>,
     /// Snapshots that are being received.
-    transfers: Mutex<BTreeMap<PartitionId, transfer::Transfer<D::File>>>,
+    transfers: Mutex<BTreeMap<PartitionId, transfer::Transfer>>,
 }
 
-impl<D: Disk> Store<D> {
+impl Store {
     /// A store that knows no files yet.
-    pub(super) fn new(disk: D, data_dir: &Path, owner: Owner, halt: Option<fn(Halt)>) -> Self {
+    pub(super) fn new(disk: Arc<dyn Disk>, data_dir: &Path, owner: Owner, halt: Option<fn(Halt)>) -> Self {
         let dir = data_dir.join("checkpoints");
         Store { disk, dir, owner, halt, damage: Arc::default(), files: Mutex::default(), transfers: Mutex::default() }
     }
 
     /// Opens the folder, or creates it. Removes files that were not written completely.
-    pub(crate) fn open(disk: D, data_dir: &Path, owner: Owner, halt: fn(Halt)) -> Result<Self, OpenError> {
+    pub(crate) fn open(disk: Arc<dyn Disk>, data_dir: &Path, owner: Owner, halt: fn(Halt)) -> Result<Self, OpenError> {
         let store = Store::new(disk, data_dir, owner, Some(halt));
         let Store { disk, dir, .. } = &store;
         let open = || {
@@ -460,7 +460,7 @@ impl<D: Disk> Store<D> {
         index: u64,
         rows: impl Iterator<Item = (Bytes, Bytes)>,
     ) -> Result<Table, WriteError> {
-        let write = |file: &D::File| table::write(file, &self.owner, partition, index, rows);
+        let write = |file: &dyn DiskFile| table::write(file, &self.owner, partition, index, rows);
         self.write_file(&self.table_path(partition, index), write)?;
         self.read_table_back(partition, index)
     }
@@ -579,7 +579,7 @@ impl<D: Disk> Store<D> {
     }
 
     /// Writes a file that is complete and durable before it gets its name.
-    fn write_file(&self, path: &Path, write: impl FnOnce(&D::File) -> io::Result<()>) -> Result<(), WriteError> {
+    fn write_file(&self, path: &Path, write: impl FnOnce(&dyn DiskFile) -> io::Result<()>) -> Result<(), WriteError> {
         let side = FileName::unfinished(path);
         self.write_unfinished(&side, write)?;
         self.rename(&side, path)
@@ -591,10 +591,14 @@ impl<D: Disk> Store<D> {
     }
 
     /// Writes a temporary file. Nothing depends on it, so a full disk only means that there is no new checkpoint.
-    fn write_unfinished(&self, side: &Path, write: impl FnOnce(&D::File) -> io::Result<()>) -> Result<(), WriteError> {
+    fn write_unfinished(
+        &self,
+        side: &Path,
+        write: impl FnOnce(&dyn DiskFile) -> io::Result<()>,
+    ) -> Result<(), WriteError> {
         let written = self
             .create_unfinished(side)
-            .and_then(|file| write(&file).and_then(|()| file.sync_all()).map_err(WriteError::of_unfinished));
+            .and_then(|file| write(&*file).and_then(|()| file.sync_all()).map_err(WriteError::of_unfinished));
         if let Err(WriteError::Refused(_)) = &written {
             // Frees the space. If this fails, the next attempt or the next start removes the file.
             let _ = self.disk.remove_file(side);
@@ -603,7 +607,7 @@ impl<D: Disk> Store<D> {
     }
 
     /// Creates a temporary file, in place of an earlier one.
-    fn create_unfinished(&self, side: &Path) -> Result<D::File, WriteError> {
+    fn create_unfinished(&self, side: &Path) -> Result<Box<dyn DiskFile>, WriteError> {
         if self.disk.exists(side).map_err(WriteError::Refused)? {
             self.disk.remove_file(side).map_err(WriteError::Refused)?;
         }

@@ -8,20 +8,20 @@ use crate::{
     halt::Halt,
     id::PartitionId,
     partition::{AppliedState, Image, TableImage},
-    world::{Disk, Tasks, World},
+    world::{self},
 };
 use std::{io, sync::Arc};
 use tokio::sync::{mpsc, oneshot};
 
-pub(super) enum Job<D: Disk> {
-    Run(Work<D>),
+pub(super) enum Job {
+    Run(Work),
     Close { done: oneshot::Sender<()> },
 }
 
-type Work<D> = Box<dyn FnOnce(&Store<D>) + Send>;
+type Work = Box<dyn FnOnce(&Store) + Send>;
 
 /// Handles jobs until it is closed, or until all senders are dropped.
-pub(super) async fn run<D: Disk>(store: Arc<Store<D>>, mut jobs: mpsc::Receiver<Job<D>>) {
+pub(super) async fn run(store: Arc<Store>, mut jobs: mpsc::Receiver<Job>) {
     while let Some(job) = jobs.recv().await {
         match job {
             Job::Run(work) => work(&store),
@@ -34,26 +34,21 @@ pub(super) async fn run<D: Disk>(store: Arc<Store<D>>, mut jobs: mpsc::Receiver<
 }
 
 /// Writes a checkpoint, unless there is a newer one. The machine learns when its rows are in a table.
-pub(super) fn save<W: World>(
-    store: &Store<W::Disk>,
-    partition: PartitionId,
-    applied: &AppliedState,
-    image: Image,
-) -> io::Result<()> {
+pub(super) fn save(store: &Store, partition: PartitionId, applied: &AppliedState, image: Image) -> io::Result<()> {
     if Some(image.reached().0) <= store.newest(partition) {
         return Ok(());
     }
-    let table = save_image(store, partition, image).map_err(|error| report::<W>(partition, error))?;
+    let table = save_image(store, partition, image).map_err(|error| report(partition, error))?;
     table.into_iter().for_each(|(freeze, table)| applied.table_written(freeze, table));
     Ok(())
 }
 
 /// Logs a failed write, or halts the node if its disk has failed.
-pub(super) fn report<W: World>(partition: PartitionId, error: WriteError) -> io::Error {
+pub(super) fn report(partition: PartitionId, error: WriteError) -> io::Error {
     match error {
         WriteError::Disk(error) => {
             let what = format!("cannot write a checkpoint of partition {partition}: {error}");
-            W::Tasks::halt(Halt::DiskFailed(what.clone()));
+            world::halt(Halt::DiskFailed(what.clone()));
             io::Error::new(error.kind(), what)
         }
         error => {
@@ -65,11 +60,7 @@ pub(super) fn report<W: World>(partition: PartitionId, error: WriteError) -> io:
 }
 
 /// Writes the table first, because the checkpoint names it. Returns a new table with the number of its image.
-fn save_image<D: Disk>(
-    store: &Store<D>,
-    partition: PartitionId,
-    mut image: Image,
-) -> Result<Option<(u64, Table)>, WriteError> {
+fn save_image(store: &Store, partition: PartitionId, mut image: Image) -> Result<Option<(u64, Table)>, WriteError> {
     let (table, freeze) = match image.take_table() {
         TableImage::None => (None, None),
         TableImage::Unchanged(table) => (Some(table), None),

@@ -3,7 +3,7 @@ use crate::{
     CLUSTER_TOPIC, CommittedEntry, Consistency, ContentError, Log, Machine, MachineFactory, MachineImage, NewRecord,
     NewTopic, NodeId, PartitionId, Table,
     partition::bounds_request,
-    testing::{Sim, SimCluster, SimWorld},
+    testing::{Sim, SimCluster},
 };
 use bytes::Bytes;
 use futures::future::join_all;
@@ -53,12 +53,12 @@ fn heartbeats_go_on_after_a_busy_follower_has_dropped_one() {
         let leader = cluster.await_leader(CLUSTER_TOPIC, 0).await;
         let follower = leader % 3 + 1;
         let unheard = async || {
-            let since = async |log: Log<SimWorld>| log.partition(CLUSTER_TOPIC, 0).unwrap().since_leader_heard();
+            let since = async |log: Log| log.partition(CLUSTER_TOPIC, 0).unwrap().since_leader_heard();
             cluster.on(follower, since).await.unwrap().unwrap()
         };
 
         // These requests wait at the follower for an offset that does not exist.
-        let flood = cluster.on(leader, async move |log: Log<SimWorld>| {
+        let flood = cluster.on(leader, async move |log: Log| {
             let link = log.peers().link(follower).unwrap();
             let request = || bounds_request(Consistency::Session(1000), None);
             join_all((0..5000).map(|_| link.request(PartitionId::CLUSTER, request(), 60 * SECOND))).await;
@@ -124,7 +124,7 @@ fn backlog_is_not_read_into_memory_at_once() {
         let leader = cluster.await_leader("large", 0).await;
         let follower = leader % 3 + 1;
         [follower, follower % 3 + 1].into_iter().for_each(|from| sim.cut_one_way(from, leader));
-        drop(cluster.on(leader, async |log: Log<SimWorld>| {
+        drop(cluster.on(leader, async |log: Log| {
             let partition = log.partition("large", 0).unwrap();
             join_all((0..10).map(|_| partition.append(vec![NewRecord::new(vec![0; RECORD])]))).await
         }));

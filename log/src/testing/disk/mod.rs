@@ -19,9 +19,10 @@ use super::{
     executor, lock,
     universe::{Life, Universe},
 };
-use crate::world::{Disk, DiskFile};
+use crate::world::{Disk, DiskFile, DiskLock};
 use content::Content;
 use directory::Entry;
+use futures::future::BoxFuture;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
@@ -41,7 +42,7 @@ pub use faults::{DiskCall, DiskError, PlantedBug};
 
 /// Access to a node's disk for one run of the node.
 #[derive(Clone)]
-pub struct SimDisk {
+pub(super) struct SimDisk {
     universe: Arc<Universe>,
     life: Arc<Life>,
     storage: Arc<Mutex<Storage>>,
@@ -90,11 +91,11 @@ impl SimDisk {
         self.universe.trace().detail(format_args!("{} {event}", self.life));
     }
 
-    fn file(&self, path: &Path, content: Arc<Mutex<Content>>, writable: bool) -> SimFile {
-        SimFile { disk: self.clone(), path: path.to_owned(), content, writable }
+    fn file(&self, path: &Path, content: Arc<Mutex<Content>>, writable: bool) -> Box<dyn DiskFile> {
+        Box::new(SimFile { disk: self.clone(), path: path.to_owned(), content, writable })
     }
 
-    fn open_as(&self, path: &Path, writable: bool) -> io::Result<SimFile> {
+    fn open_as(&self, path: &Path, writable: bool) -> io::Result<Box<dyn DiskFile>> {
         let mut storage = self.look()?;
         storage.faults.check(DiskCall::Open)?;
         if writable {
@@ -108,9 +109,6 @@ impl SimDisk {
 }
 
 impl Disk for SimDisk {
-    type File = SimFile;
-    type Lock = SimLock;
-
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.call(DiskCall::CreateDir)?.create_dir_all(path)
     }
@@ -132,17 +130,17 @@ impl Disk for SimDisk {
         }
     }
 
-    fn create_new(&self, path: &Path) -> io::Result<SimFile> {
+    fn create_new(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         let (parent, name) = self.call(DiskCall::Create)?.parent(path)?;
         let content = lock(&parent).create_file(name)?;
         Ok(self.file(path, content, true))
     }
 
-    fn open(&self, path: &Path) -> io::Result<SimFile> {
+    fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         self.open_as(path, true)
     }
 
-    fn open_read(&self, path: &Path) -> io::Result<SimFile> {
+    fn open_read(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         self.open_as(path, false)
     }
 
@@ -183,7 +181,7 @@ impl Disk for SimDisk {
         Ok(())
     }
 
-    fn lock(&self, path: &Path) -> io::Result<SimLock> {
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         let mut storage = self.call(DiskCall::Lock)?;
         let (parent, name) = storage.parent(path)?;
         let exists = lock(&parent).get(name).is_some();
@@ -191,7 +189,7 @@ impl Disk for SimDisk {
             lock(&parent).create_file(name)?;
         }
         let number = storage.lock(path)?;
-        Ok(SimLock { storage: self.storage.clone(), path: path.to_owned(), number })
+        Ok(Box::new(SimLock { storage: self.storage.clone(), path: path.to_owned(), number }))
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -208,7 +206,7 @@ impl Disk for SimDisk {
 }
 
 /// An open file. It fails after the node's death.
-pub struct SimFile {
+struct SimFile {
     disk: SimDisk,
     path: PathBuf,
     content: Arc<Mutex<Content>>,
@@ -306,18 +304,20 @@ impl DiskFile for SimFile {
         Ok(())
     }
 
-    async fn sync_data(&self) -> io::Result<()> {
-        let (sync, delay) = {
-            let mut storage = self.disk.operate()?;
-            if storage.faults.sync_data_lies() {
-                return Ok(());
-            }
-            let sync = lock(&self.content).begin_sync();
-            let delay = storage.draw_sync_delay(Content::bytes_of(&sync));
-            (sync, delay)
-        };
-        executor::sleep(delay).await;
-        self.finish(DiskCall::SyncData, sync)
+    fn sync_data(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let (sync, delay) = {
+                let mut storage = self.disk.operate()?;
+                if storage.faults.sync_data_lies() {
+                    return Ok(());
+                }
+                let sync = lock(&self.content).begin_sync();
+                let delay = storage.draw_sync_delay(Content::bytes_of(&sync));
+                (sync, delay)
+            };
+            executor::sleep(delay).await;
+            self.finish(DiskCall::SyncData, sync)
+        })
     }
 
     fn sync_all(&self) -> io::Result<()> {
@@ -331,11 +331,13 @@ impl DiskFile for SimFile {
 
 /// A lock on a file. Released when dropped, and when the node dies.
 #[derive(Debug)]
-pub struct SimLock {
+struct SimLock {
     storage: Arc<Mutex<Storage>>,
     path: PathBuf,
     number: u64,
 }
+
+impl DiskLock for SimLock {}
 
 impl Drop for SimLock {
     fn drop(&mut self) {

@@ -3,9 +3,13 @@ use super::{
     damage, number,
     wal::{on_node, read_files, write_files},
 };
-use crate::{id::ClusterId, testing::SimDisk, wal::Identity};
+use crate::{id::ClusterId, wal::Identity, world::Disk};
 use arbitrary::Unstructured;
-use std::{collections::BTreeMap, path::Path, sync::OnceLock};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{Arc, OnceLock},
+};
 
 const DIR: &str = "/data";
 const COPIES: [&str; 3] = ["identity.1", "identity.2", "identity.3"];
@@ -38,9 +42,9 @@ pub fn identity(data: &[u8]) {
     let found = on_node({
         let copies = copies.clone();
         |sim| async move {
-            let disk: SimDisk = sim.env(1).disk;
+            let disk: Arc<dyn Disk> = sim.env(1).disk;
             write_files(&disk, &copies);
-            let found = Identity::read(&disk, Path::new(DIR)).ok();
+            let found = Identity::read(&*disk, Path::new(DIR)).ok();
             assert!(read_files(&disk) == copies, "reading the identity changed its files");
             found
         }
@@ -72,7 +76,7 @@ fn write_copies(node: u64) -> Vec<WrittenCopy> {
     on_node(move |sim| async move {
         let disk = sim.env(1).disk;
         let dir = Path::new(DIR);
-        let open = || Identity::open(&disk, dir, ClusterId([1; 16]), node, [node as u8; 16]).expect("the disk works");
+        let open = || Identity::open(&*disk, dir, ClusterId([1; 16]), node, [node as u8; 16]).expect("the disk works");
         let mut copies = Vec::new();
         for version in 0..VERSIONS {
             let (identity, lock) = open();

@@ -9,7 +9,6 @@ use crate::{
     peer::{PROTOCOL, PROTOCOL_MAX, PeerDirectory, Peers},
     raft,
     server::{ServerContext, serve},
-    testing::SimWorld,
     timing::DiskTimeouts,
     vitals::{Budget, Processes, Vitals},
     wal::{Identity, Wal, WalOptions},
@@ -58,7 +57,7 @@ pub fn peer(data: &[u8]) {
         && welcome.incarnation.len() == 16;
     on_node(move |sim| async move {
         let disk = sim.env(1).disk;
-        let (identity, _lock) = Identity::open(&disk, Path::new(DIR), CLUSTER, 1, [7; 16]).expect("the disk is empty");
+        let (identity, _lock) = Identity::open(&*disk, Path::new(DIR), CLUSTER, 1, [7; 16]).expect("the disk is empty");
         let options = WalOptions {
             dir: DIR.into(),
             cluster: CLUSTER,
@@ -70,7 +69,7 @@ pub fn peer(data: &[u8]) {
             index_cache_bytes: 256,
             supply: None,
         };
-        let wal = Wal::<SimWorld>::open(&disk, options).expect("the disk is empty");
+        let wal = Wal::open(&disk, options).expect("the disk is empty");
         let map = Arc::default();
         let members = |ids: &[u64]| {
             let nodes = ids.iter().map(|id| NodeAddress::new(*id, format!("node-{id}"))).collect();
@@ -231,7 +230,7 @@ fn element_count(body: &Body) -> usize {
 /// Converts an append as the node does before Raft sees it: only entries with valid checksums may pass.
 fn check_append(append: &AppendBatch) {
     let intact = append.entries.iter().all(|entry| crc32c::crc32c(&entry.payload) == entry.crc);
-    if raft::to_append_request::<SimWorld>(append.clone()).is_ok() {
+    if raft::to_append_request(append.clone()).is_ok() {
         assert!(intact, "an entry with a wrong checksum was accepted");
     }
 }

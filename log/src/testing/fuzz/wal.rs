@@ -8,12 +8,12 @@ use super::{damage, number};
 use crate::{
     error::OpenError,
     id::{ClusterId, LogId, PartitionId, Vote},
-    testing::{Sim, SimDisk, SimWorld},
+    testing::Sim,
     wal::{
         EntryKind, Identity, LogHash, OfflineWal, PartitionLog, PeerIdentity, SupplyOptions, Wal, WalEntry, WalOptions,
         frame, read_offline,
     },
-    world::{Disk as _, DiskFile as _},
+    world::{Disk, DiskFile as _},
 };
 use arbitrary::Unstructured;
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use std::{
     future::Future,
     io,
     path::{Path, PathBuf},
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 use tokio::sync::oneshot;
@@ -195,9 +195,9 @@ fn record_script(closed: bool, supplied: bool) -> Recording {
     on_node(move |sim| async move {
         let disk = sim.env(1).disk;
         let (mut identity, lock) =
-            Identity::open(&disk, Path::new(DIR), CLUSTER, 1, INCARNATION).expect("the disk is empty");
+            Identity::open(&*disk, Path::new(DIR), CLUSTER, 1, INCARNATION).expect("the disk is empty");
         let wal = open_wal(&disk, supplied).expect("the disk is empty");
-        identity.set_joined(&disk, Path::new(DIR)).expect("the disk works");
+        identity.set_joined(&*disk, Path::new(DIR)).expect("the disk works");
         let (p, q) = (wal.partition(P), wal.partition(Q));
         let mut recording = Recording::default();
         recording.step(State::of(&wal), read_files(&disk));
@@ -247,7 +247,7 @@ fn record_script(closed: bool, supplied: bool) -> Recording {
 type Step = std::pin::Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
 
 /// Appends entries whose payload names their index and term, padded to `len` bytes.
-fn append(log: &PartitionLog<SimWorld>, term: u64, indexes: std::ops::Range<u64>, len: usize) -> Step {
+fn append(log: &PartitionLog, term: u64, indexes: std::ops::Range<u64>, len: usize) -> Step {
     let entry = |index| {
         let mut payload = format!("entry {index} of term {term}, ").into_bytes();
         payload.resize(payload.len().max(len), b'x');
@@ -265,7 +265,7 @@ fn peer(node: u64) -> PeerIdentity {
     PeerIdentity { node, incarnation: [node as u8; 16], boot_epoch: node, confirmed: 10 * node }
 }
 
-fn open_wal(disk: &SimDisk, supplied: bool) -> Result<Wal<SimWorld>, OpenError> {
+fn open_wal(disk: &Arc<dyn Disk>, supplied: bool) -> Result<Wal, OpenError> {
     Wal::open(
         disk,
         WalOptions {
@@ -325,17 +325,17 @@ fn open(files: &Files, supplied: bool) -> Option<State> {
 }
 
 /// The state that an offline reader finds.
-fn read_offline_state(disk: &SimDisk) -> Option<State> {
+fn read_offline_state(disk: &Arc<dyn Disk>) -> Option<State> {
     State::from_offline(&read_offline(disk, Path::new(DIR)).ok()?).ok()
 }
 
 impl State {
-    fn of(wal: &Wal<SimWorld>) -> Self {
+    fn of(wal: &Wal) -> Self {
         Self::readable(wal).expect("an undamaged WAL can be read")
     }
 
     /// `None` if an entry cannot be read.
-    fn readable(wal: &Wal<SimWorld>) -> Option<Self> {
+    fn readable(wal: &Wal) -> Option<Self> {
         let view = |id| {
             let log = wal.partition(id);
             let entries = log.entries(0..u64::MAX, u64::MAX).ok()?;
@@ -346,7 +346,7 @@ impl State {
         Some(State { partitions: partitions.into_iter().filter(is_used).collect(), peers: wal.peers() })
     }
 
-    fn from_offline(wal: &OfflineWal<SimDisk>) -> io::Result<Self> {
+    fn from_offline(wal: &OfflineWal) -> io::Result<Self> {
         let mut partitions = BTreeMap::new();
         for found in wal.partitions() {
             let entries = wal.entries(found.id, 0..u64::MAX, u64::MAX)?;
@@ -380,7 +380,7 @@ where
 }
 
 /// All files below the data directory.
-pub(super) fn read_files(disk: &SimDisk) -> Files {
+pub(super) fn read_files(disk: &Arc<dyn Disk>) -> Files {
     let mut files = Files::new();
     let mut folders = vec![PathBuf::from(DIR)];
     while let Some(folder) = folders.pop() {
@@ -400,7 +400,7 @@ pub(super) fn read_files(disk: &SimDisk) -> Files {
 }
 
 /// Writes the files to the data directory, durably.
-pub(super) fn write_files(disk: &SimDisk, files: &Files) {
+pub(super) fn write_files(disk: &Arc<dyn Disk>, files: &Files) {
     disk.create_dir_all(&Path::new(DIR).join("wal")).expect("the disk works");
     for (path, bytes) in files {
         let path = Path::new(DIR).join(path);

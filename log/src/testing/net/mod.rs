@@ -15,9 +15,11 @@ use super::{
 };
 use crate::{
     id::NodeId,
+    refusals::ConnectionAudit,
     world::{Connection, Net, NetError, Purpose, TunnelEnd},
 };
 use corduroy_proto::v1::Packet;
+use futures::future::BoxFuture;
 use link::Link;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -327,7 +329,7 @@ impl Universe {
 /// there. Connections name the node at the other end. Callers check whether it is the expected one. The id of a node is
 /// the number of its machine, unless it has joined a running [`SimCluster`](super::SimCluster).
 #[derive(Clone)]
-pub struct SimNet {
+pub(super) struct SimNet {
     universe: Arc<Universe>,
     life: Arc<Life>,
 }
@@ -341,11 +343,6 @@ impl fmt::Debug for SimNet {
 impl SimNet {
     pub(super) fn new(universe: Arc<Universe>, life: Arc<Life>) -> Self {
         SimNet { universe, life }
-    }
-
-    /// Sets the id that new connections of this process prove. 0: it has none yet.
-    pub(super) fn set_identity(&self, id: NodeId) {
-        self.life.set_identity(id);
     }
 
     /// Creates a connection and passes the other end to the listener.
@@ -370,72 +367,87 @@ impl SimNet {
 }
 
 impl Net for SimNet {
-    async fn connect(&self, _: NodeId, address: &str, purpose: Purpose) -> Result<Connection, NetError> {
-        let unreachable = |why: &str| NetError::Unreachable(format!("{address}: {why}"));
-        let universe = &self.universe;
-        let here = self.life.node;
-        if !self.life.is_alive() {
-            return Err(unreachable("this node is dead"));
-        }
-        let there = lock(&universe.network).addresses.get(address).copied();
-        let Some(there) = there else {
-            executor::sleep(universe.latency(here, here)).await;
-            return Err(NetError::Refused(format!("{address}: connection refused, no node ever listened there")));
-        };
-        let silent = universe.is_cut(here, there) || universe.is_cut(there, here) || !universe.is_responsive(there);
-        for (from, to) in [(here, there), (there, here)] {
-            if universe.is_cut(from, to) {
-                universe.link(from, to, |link| link.stats.unanswered += 1);
+    fn connect<'a>(
+        &'a self,
+        _: NodeId,
+        address: &'a str,
+        purpose: Purpose,
+    ) -> BoxFuture<'a, Result<Connection, NetError>> {
+        Box::pin(async move {
+            let unreachable = |why: &str| NetError::Unreachable(format!("{address}: {why}"));
+            let universe = &self.universe;
+            let here = self.life.node;
+            if !self.life.is_alive() {
+                return Err(unreachable("this node is dead"));
             }
-        }
-        if silent {
-            executor::sleep(universe.config.connect_timeout).await;
-            return Err(unreachable("timed out"));
-        }
-        executor::sleep(universe.latency(here, there)).await;
-        let refused = lock(&universe.network).refused.contains(&(here.min(there), here.max(there)));
-        let accepted = match refused {
-            true => Err(NetError::Refused(format!("{address}: connection refused by the network"))),
-            false => self.accept(address, purpose),
-        };
-        universe.link(here, there, |link| link.stats.refused += u64::from(refused));
-        executor::sleep(universe.latency(there, here)).await;
-        let (connection, wire) = accepted?;
-        let delivers_nothing = {
-            let network = lock(&universe.network);
-            let is_held = [here, there].iter().any(|node| network.entries_held.contains(node));
-            purpose == Purpose::Bulk && is_held || network.half_open.contains(&(here.min(there), here.max(there)))
-        };
-        if delivers_nothing {
-            universe.stall(&wire);
-        }
-        universe.trace().event(format_args!("{} is connected to {there} for {purpose:?}", self.life));
-        Ok(connection)
+            let there = lock(&universe.network).addresses.get(address).copied();
+            let Some(there) = there else {
+                executor::sleep(universe.latency(here, here)).await;
+                return Err(NetError::Refused(format!("{address}: connection refused, no node ever listened there")));
+            };
+            let silent = universe.is_cut(here, there) || universe.is_cut(there, here) || !universe.is_responsive(there);
+            for (from, to) in [(here, there), (there, here)] {
+                if universe.is_cut(from, to) {
+                    universe.link(from, to, |link| link.stats.unanswered += 1);
+                }
+            }
+            if silent {
+                executor::sleep(universe.config.connect_timeout).await;
+                return Err(unreachable("timed out"));
+            }
+            executor::sleep(universe.latency(here, there)).await;
+            let refused = lock(&universe.network).refused.contains(&(here.min(there), here.max(there)));
+            let accepted = match refused {
+                true => Err(NetError::Refused(format!("{address}: connection refused by the network"))),
+                false => self.accept(address, purpose),
+            };
+            universe.link(here, there, |link| link.stats.refused += u64::from(refused));
+            executor::sleep(universe.latency(there, here)).await;
+            let (connection, wire) = accepted?;
+            let delivers_nothing = {
+                let network = lock(&universe.network);
+                let is_held = [here, there].iter().any(|node| network.entries_held.contains(node));
+                purpose == Purpose::Bulk && is_held || network.half_open.contains(&(here.min(there), here.max(there)))
+            };
+            if delivers_nothing {
+                universe.stall(&wire);
+            }
+            universe.trace().event(format_args!("{} is connected to {there} for {purpose:?}", self.life));
+            Ok(connection)
+        })
     }
 
-    async fn open_tunnel(&self, carrier: Connection, _: TunnelEnd) -> Result<Connection, NetError> {
-        if lock(&self.universe.network).blocks_detours {
-            return Err(NetError::Unreachable("detours are blocked".into()));
-        }
-        tunnel::open(carrier, self.life.identity()).await
+    fn open_tunnel(&self, carrier: Connection, _: TunnelEnd) -> BoxFuture<'_, Result<Connection, NetError>> {
+        Box::pin(async move {
+            if lock(&self.universe.network).blocks_detours {
+                return Err(NetError::Unreachable("detours are blocked".into()));
+            }
+            tunnel::open(carrier, self.life.identity()).await
+        })
     }
 
-    async fn listen(&self, address: &str) -> io::Result<mpsc::Receiver<Connection>> {
-        if !self.life.is_alive() {
-            return Err(io::Error::other(format!("{:?} is dead", self.life)));
-        }
-        let (accepted, connections) = mpsc::channel(ACCEPTED_CONNECTIONS);
-        let listener = Listener { life: self.life.clone(), accepted };
-        let replaced = {
-            let mut network = lock(&self.universe.network);
-            if network.listeners.get(address).is_some_and(Listener::is_open) {
-                return Err(io::ErrorKind::AddrInUse.into());
+    fn listen<'a>(
+        &'a self,
+        address: &'a str,
+        _: ConnectionAudit,
+    ) -> BoxFuture<'a, io::Result<mpsc::Receiver<Connection>>> {
+        Box::pin(async move {
+            if !self.life.is_alive() {
+                return Err(io::Error::other(format!("{:?} is dead", self.life)));
             }
-            network.addresses.insert(address.to_owned(), self.life.node);
-            network.listeners.insert(address.to_owned(), listener)
-        };
-        drop(replaced);
-        Ok(connections)
+            let (accepted, connections) = mpsc::channel(ACCEPTED_CONNECTIONS);
+            let listener = Listener { life: self.life.clone(), accepted };
+            let replaced = {
+                let mut network = lock(&self.universe.network);
+                if network.listeners.get(address).is_some_and(Listener::is_open) {
+                    return Err(io::ErrorKind::AddrInUse.into());
+                }
+                network.addresses.insert(address.to_owned(), self.life.node);
+                network.listeners.insert(address.to_owned(), listener)
+            };
+            drop(replaced);
+            Ok(connections)
+        })
     }
 }
 

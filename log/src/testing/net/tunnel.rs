@@ -1,8 +1,7 @@
 //! A connection inside of another one. Each end first sends its id, in place of a TLS handshake, and then one packet in each message.
 use crate::{
     id::NodeId,
-    testing::SimWorld,
-    world::{Connection, NetError, World as _, tunnel_bytes, tunnel_packet},
+    world::{self, Connection, NetError, tunnel_bytes, tunnel_packet},
 };
 use bytes::Bytes;
 use corduroy_proto::{packet, v1::Packet};
@@ -24,8 +23,8 @@ pub(super) async fn open(carrier: Connection, me: NodeId) -> Result<Connection, 
     let peer = NodeId::from_le_bytes(id[..].try_into().map_err(|_| closed())?);
 
     let (outgoing, mut queued) = mpsc::channel::<Packet>(QUEUED_PACKETS);
-    drop(SimWorld::spawn(async move {
-        while let Select2::First(Some(packet)) = SimWorld::select2(queued.recv(), carrier.outgoing.closed()).await
+    drop(world::spawn(async move {
+        while let Select2::First(Some(packet)) = world::select2(queued.recv(), carrier.outgoing.closed()).await
             && carrier.outgoing.send(tunnel_packet(packet.encode_to_vec().into())).await.is_ok()
         {}
     }));

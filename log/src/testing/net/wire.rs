@@ -3,11 +3,11 @@ use super::{arrival, link::Link};
 use crate::{
     id::NodeId,
     testing::{
-        SimTasks, executor, lock,
+        executor, lock,
         tasks::Task,
         universe::{Life, Universe},
     },
-    world::{Connection, NetError, Purpose},
+    world::{self, Connection, NetError, Purpose},
 };
 use bytes::Bytes;
 use corduroy_proto::{packet, v1::Packet};
@@ -194,7 +194,7 @@ impl Wire {
         let sender = self.life(side);
         let receiver = self.life(side.other());
         loop {
-            let in_flight = match SimTasks::select2(flight.recv(), incoming.closed()).await {
+            let in_flight = match world::select2(flight.recv(), incoming.closed()).await {
                 Select2::First(Some(in_flight)) => in_flight,
                 // The sender died with packets queued. `Network` resets the connection later.
                 Select2::First(None) => return std::future::pending().await,

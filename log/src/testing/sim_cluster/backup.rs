@@ -5,8 +5,7 @@ use crate::{
     config::{Config, JoinedNode},
     id::{ClusterId, NodeId},
     log::Log,
-    testing::{SimTasks, SimWorld, TaskError},
-    world::{Disk as _, DiskFile as _},
+    world::{self, Disk as _, DiskFile as _, TaskError},
 };
 use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse, read_replica_response::Part};
 use futures::future::BoxFuture;
@@ -37,12 +36,12 @@ struct AnyNode {
 impl BackupSource for AnyNode {
     fn read(&self, request: ReadReplicaRequest) -> BoxFuture<'_, Result<ReadReplicaResponse, BackupError>> {
         Box::pin(async move {
-            SimTasks::sleep(LATENCY).await;
+            world::sleep(LATENCY).await;
             let running = self.cluster.running();
             let turn = self.turn.fetch_add(1, Ordering::Relaxed);
             let node = running.get(turn % running.len().max(1)).copied().unwrap_or_default();
-            let answer = self.cluster.on(node, async move |log: Log<SimWorld>| log.read_replica(request).await);
-            Ok(match SimTasks::timeout(ANSWER_TIMEOUT, answer).await {
+            let answer = self.cluster.on(node, async move |log: Log| log.read_replica(request).await);
+            Ok(match world::timeout(ANSWER_TIMEOUT, answer).await {
                 Ok(Ok(response)) => response,
                 Ok(Err(TaskError::Panicked(message))) => panic!("{message}"),
                 _ => ReadReplicaResponse { node, part: Some(Part::Retry(format!("node {node} does not answer"))) },
@@ -88,7 +87,7 @@ impl SimCluster {
     /// The cluster is not held, or has no majority.
     pub async fn resume_cluster(&self) {
         let node = self.running().first().copied().expect("a node runs");
-        let resumed = self.on(node, async |log: Log<SimWorld>| log.resume_cluster().await).await;
+        let resumed = self.on(node, async |log: Log| log.resume_cluster().await).await;
         assert!(matches!(resumed, Ok(Ok(true))), "cannot resume the cluster: {resumed:?}");
     }
 

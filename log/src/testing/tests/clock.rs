@@ -1,9 +1,6 @@
 use super::*;
-use crate::{
-    testing::{SimTasks, SimTime},
-    world::Clock as _,
-};
-use openraft_rt::{AsyncRuntime as _, Instant as _};
+use crate::world::{self, Clock as _, Instant};
+use openraft_rt::AsyncRuntime as _;
 
 #[test]
 fn node_time_follows_its_clock_rate() {
@@ -14,10 +11,10 @@ fn node_time_follows_its_clock_rate() {
             let start = sim.elapsed();
             let env = sim.env(1);
             let seen = sim.spawn_on(1, async move {
-                let began = SimTime::now();
+                let began = Instant::now();
                 let wall = env.clock.now();
-                SimTasks::sleep(ms(1000)).await;
-                assert!(SimTasks::timeout(ms(1000), std::future::pending::<()>()).await.is_err());
+                world::sleep(ms(1000)).await;
+                assert!(world::timeout(ms(1000), std::future::pending::<()>()).await.is_err());
                 (began.elapsed(), env.clock.now().0 - wall.0)
             });
             let (elapsed, wall) = seen.await.unwrap();
@@ -32,9 +29,9 @@ fn sleep_ends_no_earlier_when_clock_slows_down() {
     let sim = Sim::seed(1);
     sim.run(async {
         let slept = sim.spawn_on(1, async {
-            let deadline = SimTime::now() + ms(1000);
-            SimTasks::sleep_until(deadline).await;
-            SimTime::now() >= deadline
+            let deadline = Instant::now() + ms(1000);
+            world::sleep_until(deadline).await;
+            Instant::now() >= deadline
         });
         sim.sleep(ms(500)).await;
         sim.set_clock_rate(1, 500);

@@ -1,5 +1,9 @@
 use super::*;
-use crate::testing::{Probe, SimCluster, TaskError};
+use crate::{
+    refusals::ConnectionAudit,
+    testing::{Probe, SimCluster},
+    world::TaskError,
+};
 use corduroy_proto::{
     NewRecord, NewTopic,
     v1::{Packet, PeerMessage, Refusal, Refused, peer_message::Body},
@@ -78,7 +82,7 @@ fn refusal_by_unknown_node_does_not_halt_node() {
         cluster.kill(3);
         let stranger = sim.restart(3);
         let refused = Arc::new(AtomicU32::new(0));
-        let mut callers = stranger.net.listen("node-3").await.unwrap();
+        let mut callers = stranger.net.listen("node-3", ConnectionAudit::default()).await.unwrap();
         let count = refused.clone();
         drop(sim.spawn_on(3, async move {
             while let Some(mut caller) = callers.recv().await {

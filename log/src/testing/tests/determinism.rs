@@ -1,5 +1,8 @@
 use super::*;
-use crate::{testing::SimTasks, world::Rng};
+use crate::{
+    refusals::ConnectionAudit,
+    world::{self, Rng},
+};
 use openraft_rt::AsyncRuntime as _;
 
 /// Three nodes that write, sync and gossip while one is killed, one loses power and a link is cut.
@@ -28,10 +31,10 @@ fn run(seed: u64) -> (u64, Vec<String>) {
 fn start(sim: &Sim, node: u64) {
     let env = sim.env(node);
     sim.spawn_on(node, async move {
-        let mut calls = env.net.listen(&node.to_string()).await.unwrap();
-        SimTasks::spawn(async move {
+        let mut calls = env.net.listen(&node.to_string(), ConnectionAudit::default()).await.unwrap();
+        world::spawn(async move {
             while let Some(mut call) = calls.recv().await {
-                SimTasks::spawn(async move {
+                world::spawn(async move {
                     while let Some(Ok(packet)) = call.incoming.next().await {
                         if call.outgoing.send(packet).await.is_err() {
                             return;
@@ -52,7 +55,7 @@ fn start(sim: &Sim, node: u64) {
                 if call.outgoing.send(sent.clone()).await.is_err() {
                     break;
                 }
-                match SimTasks::timeout(ms(50), call.incoming.next()).await {
+                match world::timeout(ms(50), call.incoming.next()).await {
                     Ok(Some(Ok(answer))) => assert_eq!(answer, sent),
                     _ => break,
                 }

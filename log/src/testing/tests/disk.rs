@@ -1,11 +1,11 @@
 use super::*;
-use crate::{testing::SimDisk, world::conformance};
-use std::io;
+use crate::world::conformance;
+use std::{io, sync::Arc};
 
 const FILE: &str = "/data/file";
 
 /// Creates a directory and an empty file whose names are durable.
-fn create_file(sim: &Sim) -> <SimDisk as Disk>::File {
+fn create_file(sim: &Sim) -> Box<dyn DiskFile> {
     let disk = sim.env(1).disk;
     disk.create_dir_all(Path::new("/data")).unwrap();
     let file = disk.create_new(Path::new(FILE)).unwrap();
@@ -13,7 +13,7 @@ fn create_file(sim: &Sim) -> <SimDisk as Disk>::File {
     file
 }
 
-fn contents(disk: &SimDisk, path: &str) -> Vec<u8> {
+fn contents(disk: &Arc<dyn Disk>, path: &str) -> Vec<u8> {
     let file = disk.open_read(Path::new(path)).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];
     file.read_exact_at(0, &mut bytes).unwrap();
@@ -33,7 +33,7 @@ fn outcomes<T: Ord>(run: impl AsyncFn(&Sim) -> T) -> std::collections::BTreeSet<
 #[test]
 fn sim_disk_passes_conformance_tests() {
     let sim = Sim::seed(1);
-    sim.run(async { conformance::disk(&sim.env(1).disk, Path::new("/")).await });
+    sim.run(async { conformance::disk(&*sim.env(1).disk, Path::new("/")).await });
 }
 
 #[test]

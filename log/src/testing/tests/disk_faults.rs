@@ -1,7 +1,7 @@
 //! Injected disk faults have the requested effect.
 use super::*;
-use crate::testing::{Corruption, DiskCall, DiskError, PlantedBug, SimDisk};
-use std::io;
+use crate::testing::{Corruption, DiskCall, DiskError, PlantedBug};
+use std::{io, sync::Arc};
 
 const FILE: &str = "/data/file";
 
@@ -10,7 +10,7 @@ fn errno(error: &io::Error) -> Option<i32> {
 }
 
 /// Creates a file of three sectors, filled with 1, 2 and 3. Its content and its name are synced.
-async fn three_sectors(sim: &Sim) -> <SimDisk as Disk>::File {
+async fn three_sectors(sim: &Sim) -> Box<dyn DiskFile> {
     let disk = sim.env(1).disk;
     disk.create_dir_all(Path::new("/data")).unwrap();
     let file = disk.create_new(Path::new(FILE)).unwrap();
@@ -20,7 +20,7 @@ async fn three_sectors(sim: &Sim) -> <SimDisk as Disk>::File {
     file
 }
 
-fn contents(disk: &SimDisk) -> Vec<u8> {
+fn contents(disk: &Arc<dyn Disk>) -> Vec<u8> {
     let file = disk.open_read(Path::new(FILE)).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];
     file.read_exact_at(0, &mut bytes).unwrap();
@@ -28,7 +28,7 @@ fn contents(disk: &SimDisk) -> Vec<u8> {
 }
 
 /// The first byte of each sector.
-fn sectors(disk: &SimDisk) -> Vec<u8> {
+fn sectors(disk: &Arc<dyn Disk>) -> Vec<u8> {
     contents(disk).chunks(512).map(|sector| sector[0]).collect()
 }
 

@@ -1,7 +1,8 @@
 use super::*;
 use crate::{
-    testing::{SimLink, SimNet, SimTasks},
-    world::conformance,
+    refusals::ConnectionAudit,
+    testing::SimLink,
+    world::{self, conformance},
 };
 use corduroy_proto::v1::{Packet, PeerMessage, PeerRequest, ReadIndexRequest, peer_message::Body, peer_request};
 use openraft_rt::AsyncRuntime as _;
@@ -10,7 +11,7 @@ use tokio::sync::mpsc;
 
 /// Connects node 1 to node 2. Returns node 2's listener and both ends of the connection.
 async fn pair(sim: &Sim) -> (mpsc::Receiver<Connection>, Connection, Connection) {
-    let mut listener = sim.env(2).net.listen("two").await.unwrap();
+    let mut listener = sim.env(2).net.listen("two", ConnectionAudit::default()).await.unwrap();
     let caller = sim.env(1).net.connect(2, "two", Purpose::Consensus).await.unwrap();
     let callee = listener.recv().await.unwrap();
     (listener, caller, callee)
@@ -26,17 +27,17 @@ async fn receive(connection: &mut Connection) -> Result<String, NetError> {
 }
 
 async fn receives_nothing_for(connection: &mut Connection, time: Duration) -> bool {
-    SimTasks::timeout(time, receive(connection)).await.is_err()
+    world::timeout(time, receive(connection)).await.is_err()
 }
 
-async fn call(net: &SimNet) -> Result<Connection, NetError> {
+async fn call(net: &dyn Net) -> Result<Connection, NetError> {
     net.connect(2, "two", Purpose::Consensus).await
 }
 
 #[test]
 fn sim_net_passes_conformance_tests() {
     let sim = Sim::seed(1);
-    sim.run(async { conformance::net(&sim.env(1).net, &sim.env(2).net, "two", true).await });
+    sim.run(async { conformance::net(&*sim.env(1).net, &*sim.env(2).net, "two", true).await });
 }
 
 /// As when two nodes were given each other's addresses.
@@ -44,7 +45,7 @@ fn sim_net_passes_conformance_tests() {
 fn connection_names_the_node_that_listens_not_the_dialled_one() {
     let sim = Sim::seed(1);
     sim.run(async {
-        let mut listener = sim.env(2).net.listen("two").await.unwrap();
+        let mut listener = sim.env(2).net.listen("two", ConnectionAudit::default()).await.unwrap();
         let near = sim.env(1).net.connect(3, "two", Purpose::Bulk).await.unwrap();
         let far = listener.recv().await.unwrap();
         assert_eq!((near.peer, far.peer), (Some(2), Some(1)));
@@ -107,10 +108,10 @@ fn cut_longer_than_keepalive_loses_connection() {
         assert!(caller.outgoing.send(packet("late")).await.is_err());
         assert!(callee.outgoing.send(packet("late")).await.is_err());
         let start = sim.elapsed();
-        assert!(matches!(call(&sim.env(1).net).await, Err(NetError::Unreachable(_))));
+        assert!(matches!(call(&*sim.env(1).net).await, Err(NetError::Unreachable(_))));
         assert_eq!(sim.elapsed() - start, Duration::from_secs(1), "connecting must time out");
         sim.heal_all();
-        call(&sim.env(1).net).await.unwrap();
+        call(&*sim.env(1).net).await.unwrap();
     });
 }
 
@@ -130,10 +131,10 @@ fn killed_peer_resets_connection_after_its_packets() {
         assert!(matches!(receive(&mut caller).await, Err(NetError::Lost(_))));
         assert!(caller.outgoing.send(packet("late")).await.is_err());
         let start = sim.elapsed();
-        assert!(matches!(call(&sim.env(1).net).await, Err(NetError::Refused(_))));
+        assert!(matches!(call(&*sim.env(1).net).await, Err(NetError::Refused(_))));
         assert!(sim.elapsed() - start < ms(2), "a dead process is refused at once");
-        let _listener = sim.restart(2).net.listen("two").await.unwrap();
-        call(&sim.env(1).net).await.unwrap();
+        let _listener = sim.restart(2).net.listen("two", ConnectionAudit::default()).await.unwrap();
+        call(&*sim.env(1).net).await.unwrap();
     });
 }
 
@@ -147,7 +148,7 @@ fn machine_without_power_is_silent() {
         assert!(matches!(receive(&mut caller).await, Err(NetError::Lost(_))));
         let start = sim.elapsed();
         assert!(
-            matches!(call(&sim.env(1).net).await, Err(NetError::Unreachable(_))),
+            matches!(call(&*sim.env(1).net).await, Err(NetError::Unreachable(_))),
             "a machine without power refuses nothing"
         );
         assert_eq!(sim.elapsed() - start, Duration::from_secs(1));
@@ -185,7 +186,7 @@ fn idle_receiver_blocks_sender() {
     sim.run(async {
         let (_listener, caller, mut callee) = pair(&sim).await;
         let mut sent = 0;
-        while SimTasks::timeout(ms(100), caller.outgoing.send(packet("x"))).await.is_ok() {
+        while world::timeout(ms(100), caller.outgoing.send(packet("x"))).await.is_ok() {
             sent += 1;
             assert!(sent < 10_000, "the queue is unbounded");
         }
@@ -199,12 +200,15 @@ fn idle_receiver_blocks_sender() {
 fn address_has_one_listener_at_a_time() {
     let sim = Sim::seed(1);
     sim.run(async {
-        let listener = sim.env(2).net.listen("two").await.unwrap();
-        assert_eq!(sim.env(3).net.listen("two").await.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        let listener = sim.env(2).net.listen("two", ConnectionAudit::default()).await.unwrap();
+        assert_eq!(
+            sim.env(3).net.listen("two", ConnectionAudit::default()).await.unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
         drop(listener);
-        assert!(matches!(call(&sim.env(1).net).await, Err(NetError::Refused(_))));
-        let _listener = sim.env(3).net.listen("two").await.unwrap();
-        call(&sim.env(1).net).await.unwrap();
+        assert!(matches!(call(&*sim.env(1).net).await, Err(NetError::Refused(_))));
+        let _listener = sim.env(3).net.listen("two", ConnectionAudit::default()).await.unwrap();
+        call(&*sim.env(1).net).await.unwrap();
     });
 }
 
@@ -212,7 +216,7 @@ fn address_has_one_listener_at_a_time() {
 fn connection_to_unused_address_is_refused() {
     let sim = Sim::seed(1);
     sim.run(async {
-        assert!(matches!(call(&sim.env(1).net).await, Err(NetError::Refused(_))));
+        assert!(matches!(call(&*sim.env(1).net).await, Err(NetError::Refused(_))));
     });
 }
 
@@ -221,13 +225,13 @@ fn connection_to_unused_address_is_refused() {
 fn paused_or_full_listener_is_unreachable_not_refused() {
     let sim = Sim::seed(1);
     sim.run(async {
-        let _listener = sim.env(2).net.listen("two").await.unwrap();
+        let _listener = sim.env(2).net.listen("two", ConnectionAudit::default()).await.unwrap();
         sim.pause(2);
-        assert!(matches!(call(&sim.env(1).net).await, Err(NetError::Unreachable(_))));
+        assert!(matches!(call(&*sim.env(1).net).await, Err(NetError::Unreachable(_))));
         sim.resume(2);
         let mut taken = Vec::new();
         let full = loop {
-            match call(&sim.env(1).net).await {
+            match call(&*sim.env(1).net).await {
                 Ok(connection) => taken.push(connection),
                 Err(error) => break error,
             }
@@ -306,7 +310,7 @@ fn half_open_link_delivers_nothing_until_keepalive() {
         let (mut listener, before, mut at_two) = pair(&sim).await;
         sim.half_open(2, 1);
         before.outgoing.send(packet("lost")).await.unwrap();
-        let after = call(&sim.env(1).net).await.expect("a half-open link accepts connections");
+        let after = call(&*sim.env(1).net).await.expect("a half-open link accepts connections");
         let mut accepted = listener.recv().await.unwrap();
         after.outgoing.send(packet("lost, too")).await.unwrap();
         assert!(receives_nothing_for(&mut at_two, ms(2000)).await);
@@ -315,7 +319,7 @@ fn half_open_link_delivers_nothing_until_keepalive() {
         assert!(matches!(receive(&mut accepted).await, Err(NetError::Lost(_))));
 
         sim.end_half_open(1, 2);
-        let again = call(&sim.env(1).net).await.unwrap();
+        let again = call(&*sim.env(1).net).await.unwrap();
         let mut at_two = listener.recv().await.unwrap();
         again.outgoing.send(packet("through")).await.unwrap();
         assert_eq!(receive(&mut at_two).await.unwrap(), "through");
@@ -363,9 +367,9 @@ fn late_request_arrives_twice_even_on_new_connection() {
         assert_eq!(callee.incoming.next().await.unwrap().unwrap(), request(1));
         sim.reset(1, 2);
         sim.set_link(1, 2, SimLink::default());
-        let _again = call(&sim.env(1).net).await.unwrap();
+        let _again = call(&*sim.env(1).net).await.unwrap();
         let mut callee = listener.recv().await.unwrap();
-        let late = SimTasks::timeout(ms(4000), callee.incoming.next())
+        let late = world::timeout(ms(4000), callee.incoming.next())
             .await
             .expect("the repeated request arrives")
             .unwrap()
@@ -385,10 +389,10 @@ fn refusing_link_looks_like_dead_process() {
         sim.refuse(2, 1);
         assert!(matches!(receive(&mut caller).await, Err(NetError::Lost(_))));
         assert!(receive(&mut callee).await.is_err());
-        assert!(matches!(call(&sim.env(1).net).await, Err(NetError::Refused(_))));
+        assert!(matches!(call(&*sim.env(1).net).await, Err(NetError::Refused(_))));
         assert_eq!(sim.link_stats(1, 2).refused, 1);
-        call(&sim.env(3).net).await.expect("the link between 2 and 3 works");
+        call(&*sim.env(3).net).await.expect("the link between 2 and 3 works");
         sim.stop_refusing(1, 2);
-        call(&sim.env(1).net).await.unwrap();
+        call(&*sim.env(1).net).await.unwrap();
     });
 }

@@ -1,8 +1,7 @@
 use super::*;
 use crate::{
     halt::Halt,
-    testing::{SimTasks, TaskError},
-    world::{Clock, Rng, Tasks},
+    world::{self, Clock, Rng, TaskError, Tasks},
 };
 use openraft_rt::{AsyncRuntime, testing::Suite};
 use std::{
@@ -25,14 +24,28 @@ impl Drop for DropCounter {
 /// Ticks every millisecond of virtual time, forever.
 async fn tick(ticks: Arc<AtomicU32>) {
     loop {
-        SimTasks::sleep(ms(1)).await;
+        world::sleep(ms(1)).await;
         ticks.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 #[test]
-fn runtime_passes_openraft_suite() {
-    Suite::<SimTasks>::test_all();
+fn tasks_and_timers_pass_openraft_suite() {
+    // The rest of the suite is about channels, which are the same outside of a simulation.
+    Sim::seed(0).run(async {
+        Suite::<Tasks>::test_spawn_join_handle().await;
+        Suite::<Tasks>::test_thread_rng().await;
+        Suite::<Tasks>::test_sleep().await;
+        Suite::<Tasks>::test_sleep_until().await;
+        Suite::<Tasks>::test_timeout().await;
+        Suite::<Tasks>::test_timeout_at().await;
+        Suite::<Tasks>::test_instant().await;
+        Suite::<Tasks>::test_instant_arithmetic().await;
+        Suite::<Tasks>::test_instant_checked_arithmetic().await;
+        Suite::<Tasks>::test_instant_sub_instant().await;
+        Suite::<Tasks>::test_instant_saturating_duration_since().await;
+        Suite::<Tasks>::test_instant_ord().await;
+    });
 }
 
 #[test]
@@ -46,7 +59,7 @@ fn kill_drops_only_tasks_of_killed_node() {
         let killed = sim.spawn_on(1, async move {
             let _first = first;
             // This task inherits the node.
-            SimTasks::spawn_dedicated("wal", async move {
+            world::spawn_dedicated("wal", async move {
                 let _second = second;
                 std::future::pending::<()>().await;
             });
@@ -70,7 +83,7 @@ fn task_spawned_by_dead_node_never_runs() {
     impl Drop for SpawnOnDrop {
         fn drop(&mut self) {
             let ran = self.0.clone();
-            drop(SimTasks::spawn(async move { ran.fetch_add(1, Ordering::Relaxed) }));
+            drop(world::spawn(async move { ran.fetch_add(1, Ordering::Relaxed) }));
         }
     }
     let sim = Sim::seed(1);
@@ -96,11 +109,11 @@ fn halted_node_stops_at_its_next_await() {
         sim.spawn_on(1, tick(ticks.clone()));
         let env = sim.env(1);
         let halting = sim.spawn_on(1, async move {
-            SimTasks::sleep(ms(5)).await;
-            SimTasks::halt(Halt::DiskFailed("EIO".to_owned()));
+            world::sleep(ms(5)).await;
+            world::halt(Halt::DiskFailed("EIO".to_owned()));
             let refused = env.disk.create_new(Path::new("/late")).map(drop);
             assert!(refused.is_err(), "a dead node writes nothing");
-            SimTasks::sleep(ms(1)).await;
+            world::sleep(ms(1)).await;
             unreachable!("the node has halted");
         });
         assert_eq!(halting.await, Err(TaskError::Cancelled));

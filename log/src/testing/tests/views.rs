@@ -10,14 +10,14 @@ const STORE: &str = "/views/a.1";
 #[test]
 fn sim_views_pass_conformance_tests() {
     let sim = Sim::seed(1);
-    sim.run(async { conformance::views(&sim.env(1).views, Path::new("/")) });
+    sim.run(async { conformance::views(&*sim.env(1).views, Path::new("/")) });
 }
 
 fn put(nth: u64) -> StoreChange {
     StoreChange { tree: "t", key: nth.to_be_bytes().to_vec(), value: Some(vec![nth as u8; 4]) }
 }
 
-fn all_pairs<S: ViewStore>(store: &S) -> Vec<Pair> {
+fn all_pairs(store: &dyn ViewStore) -> Vec<Pair> {
     store.range("t", (Bound::Unbounded, Bound::Unbounded), Direction::Ascending, usize::MAX).unwrap()
 }
 
@@ -34,7 +34,7 @@ fn content_after(seed: u64, fault: impl FnOnce(&Sim)) -> Option<Vec<Pair>> {
         sim.kill(1);
         assert!(matches!(store.get("t", b""), Err(StoreError::Failed(_))), "a store of a dead node fails");
         drop(store);
-        sim.restart(1).views.open(Path::new(STORE), 0).ok().map(|store| all_pairs(&store))
+        sim.restart(1).views.open(Path::new(STORE), 0).ok().map(|store| all_pairs(&*store))
     })
 }
 
@@ -69,7 +69,7 @@ fn view_store_can_get_content_of_other_node() {
         let mut theirs = other.create(Path::new("/views/a.7"), 0).unwrap();
         theirs.apply(vec![put(1)]).unwrap();
         assert_eq!(sim.damage_views(1, ViewDamage::OtherNode), 1);
-        assert_eq!(all_pairs(&store), all_pairs(&theirs));
+        assert_eq!(all_pairs(&*store), all_pairs(&*theirs));
     });
 }
 
@@ -88,7 +88,7 @@ fn crashes_cause_every_view_damage_deterministically() {
                 });
                 if let Ok(store) = &mut store {
                     (0..20).for_each(|nth| store.apply(vec![put(life * 20 + nth)]).unwrap());
-                    held.push(all_pairs(store).len());
+                    held.push(all_pairs(store.as_ref()).len());
                 }
                 if life % 2 == 0 { sim.kill(1) } else { sim.power_cut(1) }
             }

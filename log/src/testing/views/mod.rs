@@ -67,7 +67,7 @@ impl ViewDamage {
 
 /// Access to a node's view stores for one run of the node.
 #[derive(Clone)]
-pub struct SimViews {
+pub(super) struct SimViews {
     universe: Arc<Universe>,
     life: Arc<Life>,
     stores: Arc<Mutex<StoreSet>>,
@@ -94,25 +94,23 @@ impl SimViews {
         Ok(stores)
     }
 
-    fn store(&self, path: &Path) -> SimStore {
+    fn store(&self, path: &Path) -> Box<dyn ViewStore> {
         self.universe.trace().detail(format_args!("{} opens the store {}", self.life, path.display()));
-        SimStore { views: self.clone(), path: path.to_owned() }
+        Box::new(SimStore { views: self.clone(), path: path.to_owned() })
     }
 }
 
 impl Views for SimViews {
-    type Store = SimStore;
-
     fn list(&self, dir: &Path) -> Result<Vec<String>, StoreError> {
         Ok(self.stores()?.names(dir))
     }
 
-    fn create(&self, path: &Path, _cache_bytes: u64) -> Result<SimStore, StoreError> {
+    fn create(&self, path: &Path, _cache_bytes: u64) -> Result<Box<dyn ViewStore>, StoreError> {
         self.stores()?.create(path)?;
         Ok(self.store(path))
     }
 
-    fn open(&self, path: &Path, _cache_bytes: u64) -> Result<SimStore, StoreError> {
+    fn open(&self, path: &Path, _cache_bytes: u64) -> Result<Box<dyn ViewStore>, StoreError> {
         self.stores()?.open(path)?;
         Ok(self.store(path))
     }
@@ -128,7 +126,7 @@ impl Views for SimViews {
 }
 
 /// An open view store. It fails after the node's death.
-pub struct SimStore {
+struct SimStore {
     views: SimViews,
     path: PathBuf,
 }
@@ -187,7 +185,7 @@ impl ViewStore for SimStore {
         self.with(StoreData::flush)
     }
 
-    fn close(mut self) -> Result<(), StoreError> {
+    fn close(mut self: Box<Self>) -> Result<(), StoreError> {
         self.flush()
     }
 }

@@ -1,5 +1,5 @@
 //! Updating a view: new entries of each partition are processed in small steps.
-use super::{FollowedPartition, InstantOf, Keeper, Next, POLL_INTERVAL, Phase, READ_POLL_INTERVAL, Stage};
+use super::{FollowedPartition, Keeper, Next, POLL_INTERVAL, Phase, READ_POLL_INTERVAL, Stage};
 use crate::{
     id::PartitionId,
     limits::IDLE_PER_ROUND,
@@ -11,9 +11,8 @@ use crate::{
         source::{Progress, ViewError, ViewSource},
     },
     wal::Space,
-    world::{Direction, StoreChange, StoreError, ViewStore as _, World},
+    world::{Direction, Instant, StoreChange, StoreError, ViewStore as _},
 };
-use openraft_rt::Instant as _;
 use std::{io, ops::Bound, time::Duration};
 
 /// Bytes of entries processed in one step, and bytes of changes applied in one batch.
@@ -32,7 +31,7 @@ const READ_RETRY: Duration = Duration::from_secs(5);
 /// How long a store must have worked until earlier failures are forgotten.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
-impl<W: World> Keeper<W> {
+impl Keeper {
     pub(super) fn reset_stages(&mut self) {
         self.followed.values_mut().for_each(|followed| followed.stage = Stage::Unknown);
         self.board.lock().slots.values_mut().for_each(|slot| slot.built = 0);
@@ -93,9 +92,9 @@ impl<W: World> Keeper<W> {
 
     /// Finds out for new partitions where the view continues. The error is a reason to rebuild the view.
     pub(super) fn check_partitions(&mut self) -> Result<(), (RebuildReason, String)> {
-        let due = |followed: &FollowedPartition<W>| match &followed.stage {
+        let due = |followed: &FollowedPartition| match &followed.stage {
             Stage::Unknown | Stage::Early { .. } => true,
-            Stage::Stuck { until, .. } => until.is_some_and(|until| until <= W::now()),
+            Stage::Stuck { until, .. } => until.is_some_and(|until| until <= Instant::now()),
             Stage::At(progress) => followed.source.is_purged(progress),
         };
         for (id, followed) in self.followed.iter_mut().filter(|(_, followed)| due(followed)) {
@@ -104,7 +103,7 @@ impl<W: World> Keeper<W> {
             }
             let since = match followed.stage {
                 Stage::Early { since } => since,
-                _ => W::now(),
+                _ => Instant::now(),
             };
             let (stage, trouble) = match start_position(&*self.view, &followed.source, self.positions.get(id)) {
                 // Not known yet, so it is checked again in the next step.
@@ -125,7 +124,7 @@ impl<W: World> Keeper<W> {
                 }
                 Ok(Some((PositionCheck::Rebuild(reason, why), _))) => return Err((reason, why)),
                 Err(error) => {
-                    let until = Some(W::now() + READ_RETRY);
+                    let until = Some(Instant::now() + READ_RETRY);
                     (Stage::Stuck { until, built: None }, Some(error.to_string()))
                 }
             };
@@ -164,7 +163,9 @@ impl<W: World> Keeper<W> {
                 match source.process(&*self.view, store, &mut pending, &mut progress, left) {
                     Ok(taken) => bytes += taken,
                     Err(ViewError::Store(error)) => return Err(error),
-                    Err(ViewError::Log(error)) => stuck.push((*id, error.to_string(), Some(W::now() + READ_RETRY))),
+                    Err(ViewError::Log(error)) => {
+                        stuck.push((*id, error.to_string(), Some(Instant::now() + READ_RETRY)))
+                    }
                     Err(ViewError::View(why)) => stuck.push((*id, why, None)),
                 }
                 // A read ends before its limit, at the first entry that does not fit.
@@ -186,7 +187,7 @@ impl<W: World> Keeper<W> {
         Ok(enough)
     }
 
-    pub(super) fn mark_stuck(&mut self, id: PartitionId, why: String, until: Option<InstantOf<W>>) {
+    pub(super) fn mark_stuck(&mut self, id: PartitionId, why: String, until: Option<Instant>) {
         if let Some(followed) = self.followed.get_mut(&id) {
             let built = if let Stage::At(progress) = &followed.stage { progress.built() } else { None };
             followed.stage = Stage::Stuck { until, built };
@@ -209,7 +210,7 @@ impl<W: World> Keeper<W> {
             Phase::Building { store } | Phase::Following { store, .. } => store.apply(changes)?,
             _ => return Ok(()),
         }
-        self.unflushed_since.get_or_insert_with(W::now);
+        self.unflushed_since.get_or_insert_with(Instant::now);
         self.positions.extend(positions);
         let mut board = self.board.lock();
         for (id, progress) in moved {
@@ -225,7 +226,7 @@ impl<W: World> Keeper<W> {
 
     /// Whether the view has everything of all partitions, except those that are stuck.
     pub(super) fn is_complete(&self) -> bool {
-        let whole = |followed: &FollowedPartition<W>| match &followed.stage {
+        let whole = |followed: &FollowedPartition| match &followed.stage {
             Stage::At(progress) => progress.built().is_some() && followed.source.ready() <= progress.next(),
             Stage::Stuck { .. } => true,
             Stage::Unknown | Stage::Early { .. } => false,
@@ -290,9 +291,9 @@ impl<W: World> Keeper<W> {
 }
 
 /// Checks where a view continues with a partition, and whether it can. `None`: not known yet.
-fn start_position<W: World>(
+fn start_position(
     view: &dyn View,
-    source: &ViewSource<W>,
+    source: &ViewSource,
     position: Option<&Position>,
 ) -> io::Result<Option<(PositionCheck, Progress)>> {
     let version = source.state_of(view).map(IndexedState::version);

@@ -22,10 +22,9 @@ use crate::{
     id::{Offset, PartitionId},
     raft,
     wal::Wal,
-    world::{InstantOf, StoreError, ViewStore as _, Views, World},
+    world::{self, Instant, StoreError, ViewStore as _, ViewStore, Views},
 };
 use corduroy_proto::Backoff;
-use openraft_rt::Instant as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -38,7 +37,6 @@ use tokio::sync::{mpsc, oneshot};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The same while a read is waiting.
 const READ_POLL_INTERVAL: Duration = Duration::from_millis(2);
-type StoreOf<W> = <<W as World>::Views as Views>::Store;
 
 /// A read that waits for the view.
 pub(super) trait PendingRead: Send {
@@ -52,9 +50,9 @@ pub(super) trait PendingRead: Send {
 pub(super) type IsDeleted = Arc<dyn Fn(PartitionId) -> bool + Send + Sync>;
 
 /// A request to the task.
-pub(super) enum Request<W: World> {
+pub(super) enum Request {
     /// Follow this partition.
-    Attach(ViewSource<W>),
+    Attach(ViewSource),
     /// Stop following this partition.
     Detach(PartitionId),
     /// Remove the data of deleted partitions.
@@ -66,40 +64,40 @@ pub(super) enum Request<W: World> {
 }
 
 /// The state of a partition in the view.
-enum Stage<W: World> {
+enum Stage {
     /// Not checked yet.
     Unknown,
     /// The view is ahead of the applied entries.
-    Early { since: InstantOf<W> },
+    Early { since: Instant },
     /// The view has everything up to this position.
     At(Progress),
     /// The view cannot continue. It is retried at `until`, if set. Everything below `built` can be read.
-    Stuck { until: Option<InstantOf<W>>, built: Option<Offset> },
+    Stuck { until: Option<Instant>, built: Option<Offset> },
 }
 
-struct FollowedPartition<W: World> {
-    source: ViewSource<W>,
-    stage: Stage<W>,
+struct FollowedPartition {
+    source: ViewSource,
+    stage: Stage,
     /// The keys of records below this offset were deleted.
     swept: Offset,
 }
 
-enum Phase<W: World> {
+enum Phase {
     New,
     /// A new store will be created at `until`.
     Waiting {
-        until: InstantOf<W>,
+        until: Instant,
     },
     Verifying {
-        store: StoreOf<W>,
+        store: Box<dyn ViewStore>,
         scan: Scan,
     },
     Building {
-        store: StoreOf<W>,
+        store: Box<dyn ViewStore>,
     },
     Following {
-        store: StoreOf<W>,
-        since: InstantOf<W>,
+        store: Box<dyn ViewStore>,
+        since: Instant,
     },
 }
 
@@ -110,23 +108,23 @@ enum Next {
 }
 
 /// The task of one view; see the module documentation.
-pub(super) struct Keeper<W: World> {
+pub(super) struct Keeper {
     view: Arc<dyn View>,
-    views: W::Views,
+    views: Arc<dyn Views>,
     /// The folder with the stores.
     dir: PathBuf,
     cache_bytes: u64,
-    wal: Wal<W>,
+    wal: Wal,
     /// Whether the data directory is new, so that a missing store is normal.
     is_new: bool,
     board: Arc<Board>,
-    phase: Phase<W>,
+    phase: Phase,
     /// Generation and path of the current store.
     generation: u64,
     path: PathBuf,
     /// The positions in the store.
     positions: Positions,
-    followed: BTreeMap<PartitionId, FollowedPartition<W>>,
+    followed: BTreeMap<PartitionId, FollowedPartition>,
     /// The partition that was processed last.
     last_processed: PartitionId,
     reads: Vec<(PartitionId, Offset, Box<dyn PendingRead>)>,
@@ -136,22 +134,22 @@ pub(super) struct Keeper<W: World> {
     /// The most bytes of indexes that this store has had at once.
     peak_bytes: u64,
     /// Since when a new store would save enough.
-    shrunk_since: Option<InstantOf<W>>,
+    shrunk_since: Option<Instant>,
     /// Whether a partition has left this store since it was opened.
     has_lost_partition: bool,
     /// `None`: no store has failed lately.
     backoff: Option<Backoff>,
     /// Since when there are changes that were not flushed.
-    unflushed_since: Option<InstantOf<W>>,
+    unflushed_since: Option<Instant>,
 }
 
-impl<W: World> Keeper<W> {
+impl Keeper {
     pub(super) fn new(
         view: Arc<dyn View>,
-        views: W::Views,
+        views: Arc<dyn Views>,
         dir: PathBuf,
         cache_bytes: u64,
-        wal: Wal<W>,
+        wal: Wal,
         is_new: bool,
         board: Arc<Board>,
     ) -> Self {
@@ -182,7 +180,7 @@ impl<W: World> Keeper<W> {
     }
 
     /// Runs until it is closed or all senders of requests are dropped.
-    pub(super) async fn run(mut self, mut requests: mpsc::UnboundedReceiver<Request<W>>) {
+    pub(super) async fn run(mut self, mut requests: mpsc::UnboundedReceiver<Request>) {
         loop {
             loop {
                 match requests.try_recv() {
@@ -192,7 +190,7 @@ impl<W: World> Keeper<W> {
                     Err(mpsc::error::TryRecvError::Disconnected) => return,
                 }
             }
-            let began = W::now();
+            let began = Instant::now();
             let next = self.step();
             self.serve_reads();
             let pause = match next {
@@ -205,7 +203,7 @@ impl<W: World> Keeper<W> {
                 raft::yield_now().await;
                 continue;
             }
-            match W::timeout(pause, requests.recv()).await {
+            match world::timeout(pause, requests.recv()).await {
                 Ok(Some(Request::Close(done))) => return self.close(done),
                 Ok(Some(request)) => self.handle(request),
                 Ok(None) => return,
@@ -227,7 +225,7 @@ impl<W: World> Keeper<W> {
         let _ = done.send(());
     }
 
-    fn handle(&mut self, request: Request<W>) {
+    fn handle(&mut self, request: Request) {
         match request {
             Request::Attach(source) => {
                 let (name, applied) = (source.name.clone(), source.applied.clone());
@@ -263,7 +261,7 @@ impl<W: World> Keeper<W> {
                 self.open_newest();
                 Next::More
             }
-            Phase::Waiting { until } => match until.saturating_duration_since(W::now()) {
+            Phase::Waiting { until } => match *until - Instant::now() {
                 Duration::ZERO => {
                     self.create();
                     Next::More

@@ -1,12 +1,12 @@
 //! The stores of a view: opening the newest one, creating a new one, and discarding a bad one.
-use super::{Keeper, Phase, StoreOf};
+use super::{Keeper, Phase};
 use crate::{
     view::{
         RebuildReason, ViewState,
         position::{format_change, has_version},
         scan::Scan,
     },
-    world::{StoreError, ViewStore as _, Views as _, World},
+    world::{Instant, StoreError, ViewStore, Views as _},
 };
 use corduroy_proto::Backoff;
 use std::{path::Path, time::Duration};
@@ -14,15 +14,15 @@ use std::{path::Path, time::Duration};
 /// Pauses before a new store is tried after repeated failures.
 const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-impl<W: World> Keeper<W> {
-    pub(super) fn store(&self) -> Option<&StoreOf<W>> {
+impl Keeper {
+    pub(super) fn store(&self) -> Option<&dyn ViewStore> {
         match &self.phase {
-            Phase::Building { store } | Phase::Following { store, .. } => Some(store),
+            Phase::Building { store } | Phase::Following { store, .. } => Some(store.as_ref()),
             _ => None,
         }
     }
 
-    pub(super) fn enter(&mut self, phase: Phase<W>, state: ViewState) {
+    pub(super) fn enter(&mut self, phase: Phase, state: ViewState) {
         self.phase = phase;
         self.board.lock().state = state;
     }
@@ -64,7 +64,7 @@ impl<W: World> Keeper<W> {
 
     pub(super) fn open(&mut self) {
         let opened = self.views.open(&self.path, self.cache_bytes);
-        let opened = opened.and_then(|store| has_version(&store, self.view.version()).map(|fits| (store, fits)));
+        let opened = opened.and_then(|store| has_version(&*store, self.view.version()).map(|fits| (store, fits)));
         match opened {
             Ok((store, true)) => self.enter(Phase::Verifying { store, scan: Scan::default() }, ViewState::Opening),
             Ok((store, false)) => {
@@ -98,7 +98,7 @@ impl<W: World> Keeper<W> {
 
     pub(super) fn verify(&mut self) {
         let Phase::Verifying { store, scan } = &mut self.phase else { return };
-        match scan.step(store, self.view.trees()) {
+        match scan.step(store.as_ref(), self.view.trees()) {
             Ok(None) => {}
             Err(error) => self.discard_failed(&error),
             Ok(Some(positions)) => {
@@ -108,7 +108,7 @@ impl<W: World> Keeper<W> {
                 self.positions = positions;
                 self.reset_stages();
                 self.find_deleted();
-                self.enter(Phase::Following { store, since: W::now() }, ViewState::Following);
+                self.enter(Phase::Following { store, since: Instant::now() }, ViewState::Following);
             }
         }
     }
@@ -158,7 +158,7 @@ impl<W: World> Keeper<W> {
         self.backoff.get_or_insert(PAUSES);
         self.board.lock().last = Some(why.to_owned());
         let state = if pause.is_zero() { ViewState::Rebuilding } else { ViewState::Failing };
-        self.enter(Phase::Waiting { until: W::now() + pause }, state);
+        self.enter(Phase::Waiting { until: Instant::now() + pause }, state);
     }
 
     /// Counts and logs a rebuild.

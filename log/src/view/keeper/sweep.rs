@@ -9,9 +9,8 @@ use crate::{
         change::{Change, PendingChanges},
         source::{Progress, ViewSource},
     },
-    world::{Direction, StoreError, World},
+    world::{Direction, Instant, StoreError},
 };
-use openraft_rt::Instant as _;
 use std::{ops::Bound, time::Duration};
 
 /// Bytes that the indexes of a service are assumed to take for each byte of its state.
@@ -31,7 +30,7 @@ pub(super) struct Sweep {
     after: Option<Vec<u8>>,
 }
 
-impl<W: World> FollowedPartition<W> {
+impl FollowedPartition {
     /// A sweep reads all keys, so it waits until a third of them can go.
     fn needs_sweep(&self) -> bool {
         let (start, end) = (self.source.applied.start(), self.source.applied.end());
@@ -39,7 +38,7 @@ impl<W: World> FollowedPartition<W> {
     }
 }
 
-impl<W: World> Keeper<W> {
+impl Keeper {
     /// Whether a new store would save a segment, and enough to be worth reading all logs again. On a low disk it always is.
     pub(super) fn is_oversized(&mut self, is_low: bool) -> bool {
         let loses_partition =
@@ -57,7 +56,7 @@ impl<W: World> Keeper<W> {
             return false;
         }
         let sources = || self.followed.values().map(|followed| &followed.source);
-        let size = |source: &ViewSource<W>| match (source.state_of(&*self.view), &source.applied) {
+        let size = |source: &ViewSource| match (source.state_of(&*self.view), &source.applied) {
             (Some(state), _) => INDEX_PER_STATE * state.bytes(),
             (None, _) if self.view.trees_by_offset().is_empty() => 0,
             (None, applied) => applied.index_bytes(applied.trimmed().max(applied.log_start().position.offset)),
@@ -68,7 +67,7 @@ impl<W: World> Keeper<W> {
         let logs = sources().filter(|_| !self.view.indexes_states());
         let cost = || bytes + logs.map(|source| source.applied.kept_bytes()).sum::<u64>() / 4;
         let has_shrunk = saved > self.wal.segment_bytes() && (is_low || saved > cost());
-        self.shrunk_since = has_shrunk.then(|| self.shrunk_since.unwrap_or_else(W::now));
+        self.shrunk_since = has_shrunk.then(|| self.shrunk_since.unwrap_or_else(Instant::now));
         self.shrunk_since.is_some_and(|since| is_low || loses_partition || since.elapsed() >= REUSE_TIME)
     }
 

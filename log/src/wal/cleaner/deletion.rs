@@ -11,19 +11,16 @@
 //!
 //! **Invariant**: the frames that removed the entries are durable, then the manifest is, then the files are removed.
 use super::{Cleaner, Survey};
-use crate::{
-    wal::{
-        batch::Op,
-        log::completion,
-        manifest::{Gap, MAX_GAPS, Manifest},
-        queue::Urgency,
-        recover::{SealedSegment, successor},
-        replay::Files,
-        segment::{FileId, SegmentHeader},
-        supply::{CHECK_INTERVAL, pause},
-        writer::Shared,
-    },
-    world::{Disk, World},
+use crate::wal::{
+    batch::Op,
+    log::completion,
+    manifest::{Gap, MAX_GAPS, Manifest},
+    queue::Urgency,
+    recover::{SealedSegment, successor},
+    replay::Files,
+    segment::{FileId, SegmentHeader},
+    supply::{CHECK_INTERVAL, pause},
+    writer::Shared,
 };
 use futures::future::{Either, select};
 use std::{io, pin::pin};
@@ -32,7 +29,7 @@ use std::{io, pin::pin};
 /// within one block.
 const FEW_GAPS: usize = 64;
 
-impl<W: World> Cleaner<W> {
+impl Cleaner {
     /// Deletes the files that nothing needs any more, and takes them out of the survey.
     pub(super) async fn delete_unused(&self, survey: &mut Survey) -> io::Result<()> {
         let Shared { segments, supply, .. } = &*self.shared;
@@ -70,7 +67,7 @@ impl<W: World> Cleaner<W> {
         // A writer that waits for space writes no mark, and needs this deletion.
         let blocked = async {
             while !self.shared.supply.is_blocked() {
-                if !pause::<W>(CHECK_INTERVAL).await {
+                if !pause(CHECK_INTERVAL).await {
                     return false;
                 }
             }
@@ -111,13 +108,13 @@ fn unused_segments(survey: &Survey) -> Vec<u64> {
 }
 
 /// Those of the unused segments that can be deleted.
-fn find_gaps<D: Disk>(files: Files<'_, D>, manifest: &Manifest, unused: &[u64]) -> Vec<Gap> {
+fn find_gaps(files: Files<'_>, manifest: &Manifest, unused: &[u64]) -> Vec<Gap> {
     let runs = unused.chunk_by(|one, next| one + 1 == *next);
     runs.filter_map(|run| gap_within(files, manifest, run)).take(MAX_GAPS.strict_sub(manifest.gaps.len())).collect()
 }
 
 /// The part of consecutive unused segments that a start does not need. One that cannot be read stays for now.
-fn gap_within<D: Disk>(files: Files<'_, D>, manifest: &Manifest, run: &[u64]) -> Option<Gap> {
+fn gap_within(files: Files<'_>, manifest: &Manifest, run: &[u64]) -> Option<Gap> {
     let is_deleted = |number: u64| manifest.gap_of(number).is_some();
     let may_be_first = |header: &SegmentHeader| header.footer.segment != header.number || is_deleted(header.number - 1);
     let header = run.iter().filter_map(|number| files.segments.header(*number).ok()?.ok()).find(may_be_first)?;
@@ -127,12 +124,12 @@ fn gap_within<D: Disk>(files: Files<'_, D>, manifest: &Manifest, run: &[u64]) ->
 }
 
 /// Whether a start could continue after this segment without it.
-fn may_end_gap<D: Disk>(files: Files<'_, D>, manifest: &Manifest, number: u64) -> bool {
+fn may_end_gap(files: Files<'_>, manifest: &Manifest, number: u64) -> bool {
     manifest.gap_of(number + 1).is_some() || has_valid_footer(files, manifest, number + 1)
 }
 
 /// Whether a start can read a sealed segment by its footer alone.
-fn has_valid_footer<D: Disk>(files: Files<'_, D>, manifest: &Manifest, number: u64) -> bool {
+fn has_valid_footer(files: Files<'_>, manifest: &Manifest, number: u64) -> bool {
     let footer = || {
         let header = files.segments.header(number).ok()?.ok()?;
         let next = successor(files, manifest, number).ok()?;

@@ -6,27 +6,26 @@
 use super::{Cleaner, Survey};
 use crate::{
     wal::{Space, batch::Op, queue::Urgency, segment::FileId},
-    world::{InstantOf, World},
+    world::Instant,
 };
-use openraft_rt::Instant as _;
 use std::time::Duration;
 
 /// Time for a file that is due to go, before that counts as a delay.
 const OVERDUE_AFTER: Duration = Duration::from_secs(60);
 
 /// When the cleaner has learned that a file lost entries of a log.
-pub(super) struct VacatedFile<W: World> {
-    noticed: InstantOf<W>,
+pub(super) struct VacatedFile {
+    noticed: Instant,
     is_from_recovery: bool,
 }
 
-impl<W: World> Cleaner<W> {
+impl Cleaner {
     /// Records the files that have lost entries since the last call.
     pub(super) fn note_vacated(&mut self, is_from_recovery: bool) {
         for core in self.partitions() {
             for file in core.lock().take_vacated() {
                 let files = self.vacated.entry(core.id()).or_default();
-                files.entry(file).or_insert_with(|| VacatedFile { noticed: W::now(), is_from_recovery });
+                files.entry(file).or_insert_with(|| VacatedFile { noticed: Instant::now(), is_from_recovery });
             }
         }
     }

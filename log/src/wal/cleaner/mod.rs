@@ -30,9 +30,8 @@ use super::{
 use crate::{
     halt::Halt,
     id::PartitionId,
-    world::{Disk, DiskFile as _, InstantOf, Tasks, World},
+    world::{self, Disk, DiskFile as _, Instant},
 };
-use openraft_rt::Instant as _;
 use std::{collections::BTreeMap, future, io, mem, ops::Range, pin::pin, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
@@ -47,8 +46,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 type Survey = BTreeMap<FileId, FileUsage>;
 
 /// The cleaner of a WAL.
-pub(super) struct Cleaner<W: World> {
-    shared: Arc<Shared<W::Disk>>,
+pub(super) struct Cleaner {
+    shared: Arc<Shared>,
     options: WalOptions,
     /// Number of the last cold file that was found or begun.
     last_cold: u64,
@@ -57,15 +56,15 @@ pub(super) struct Cleaner<W: World> {
     /// Live bytes of the extents in the last survey that have lost entries. Finding them needs a table.
     shortened: BTreeMap<(FileId, PartitionId), (Range<u64>, u64)>,
     /// When the relocation of a file has failed.
-    failed: BTreeMap<FileId, InstantOf<W>>,
+    failed: BTreeMap<FileId, Instant>,
     /// The files with garbage of each partition.
-    vacated: BTreeMap<PartitionId, BTreeMap<FileId, VacatedFile<W>>>,
+    vacated: BTreeMap<PartitionId, BTreeMap<FileId, VacatedFile>>,
     /// In the last round, the disk had no space to copy the live entries of any file.
     lacks_space: bool,
 }
 
-impl<W: World> Cleaner<W> {
-    pub(super) fn new(shared: Arc<Shared<W::Disk>>, options: WalOptions) -> Self {
+impl Cleaner {
+    pub(super) fn new(shared: Arc<Shared>, options: WalOptions) -> Self {
         let last_cold = shared.cold().last().copied().unwrap_or(0);
         let mut cleaner = Cleaner {
             shared,
@@ -84,14 +83,14 @@ impl<W: World> Cleaner<W> {
     /// Runs until the WAL is closed, or the disk fails.
     pub(super) async fn run(mut self, ended: oneshot::Sender<()>) {
         while !self.shared.queue.is_closed() {
-            let began = W::now();
+            let began = Instant::now();
             let survey = self.survey();
             let rest = began.elapsed() * IDLE_FACTOR;
             match self.clean(survey).await {
                 Ok(true) => {}
                 Ok(false) => self.wait(rest).await,
                 Err(error) => {
-                    W::Tasks::halt(Halt::DiskFailed(format!("{}: {error}", self.shared.segments.dir().display())));
+                    world::halt(Halt::DiskFailed(format!("{}: {error}", self.shared.segments.dir().display())));
                     break;
                 }
             }
@@ -101,9 +100,9 @@ impl<W: World> Cleaner<W> {
 
     /// Waits until the writer reports a change, or for [`INTERVAL`]. Unless the WAL is closed, waits at least for `rest`.
     async fn wait(&self, rest: Duration) {
-        let began = W::now();
+        let began = Instant::now();
         let mut timer = pin!(async {
-            if !pause::<W>(INTERVAL.max(rest)).await {
+            if !pause(INTERVAL.max(rest)).await {
                 future::pending::<()>().await;
             }
         });
@@ -113,7 +112,7 @@ impl<W: World> Cleaner<W> {
                 self.shared.wake_cleaner.notified().await;
             }
         });
-        W::select2(&mut woken, &mut timer).await;
+        world::select2(&mut woken, &mut timer).await;
     }
 
     /// One round. Returns whether entries were relocated, so that the next round has files to delete.
@@ -202,7 +201,7 @@ impl<W: World> Cleaner<W> {
         self.shared.partitions().values().cloned().collect()
     }
 
-    fn files(&self) -> Files<'_, W::Disk> {
+    fn files(&self) -> Files<'_> {
         self.shared.owned_by(&self.options)
     }
 }

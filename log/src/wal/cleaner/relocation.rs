@@ -16,7 +16,7 @@ use crate::{
         segment::FileId,
         supply::is_out_of_space,
     },
-    world::{Disk, DiskFile, World},
+    world::{Disk, DiskFile, Instant},
 };
 use std::{collections::BTreeSet, io};
 
@@ -38,7 +38,7 @@ impl CopyError {
     }
 }
 
-impl<W: World> Cleaner<W> {
+impl Cleaner {
     /// Relocates the entries that a partition has in the chosen files. Returns the bytes that were copied.
     pub(super) async fn relocate(&mut self, core: &Core, chosen: &BTreeSet<FileId>, policy: Policy) -> io::Result<u64> {
         let mut copied = 0;
@@ -63,7 +63,7 @@ impl<W: World> Cleaner<W> {
                 self.shared.supply.request_space();
             }
             tracing::warn!(partition = %core.id(), %error, "cannot copy entries out of an old file, retrying later");
-            self.failed.extend(failed.into_iter().map(|file| (file, W::now())));
+            self.failed.extend(failed.into_iter().map(|file| (file, Instant::now())));
         }
         Ok(copied)
     }
@@ -96,7 +96,7 @@ impl<W: World> Cleaner<W> {
         let segments = &self.shared.segments;
         let side = segments.side_path(header.file());
         let file = segments.disk().create_new(&side).map_err(CopyError::Target)?;
-        if let Err(error) = self.copy(&file, header, sources).await {
+        if let Err(error) = self.copy(&*file, header, sources).await {
             // If this fails, too, the next start removes the file.
             let _ = segments.disk().remove_file(&side);
             return Err(error);
@@ -104,7 +104,7 @@ impl<W: World> Cleaner<W> {
         segments.name(&side, header.file()).map_err(CopyError::Disk)
     }
 
-    async fn copy(&self, file: &impl DiskFile, header: &mut ColdHeader, sources: &[Extent]) -> Result<(), CopyError> {
+    async fn copy(&self, file: &dyn DiskFile, header: &mut ColdHeader, sources: &[Extent]) -> Result<(), CopyError> {
         let files = self.files();
         let reader = Reader { files, partition: header.partition };
         let step = self.options.commit_bytes;
@@ -146,7 +146,7 @@ impl<W: World> Cleaner<W> {
 }
 
 /// Writes parts of a file at their offsets, syncs them and reads them back.
-async fn write_verified(file: &impl DiskFile, parts: &[(u64, &[u8])]) -> Result<(), CopyError> {
+async fn write_verified(file: &dyn DiskFile, parts: &[(u64, &[u8])]) -> Result<(), CopyError> {
     for (offset, bytes) in parts {
         file.write_all_at(*offset, &[bytes]).map_err(CopyError::of_write)?;
     }

@@ -2,12 +2,10 @@
 //! and identity files that are missing or unreadable.
 use super::*;
 use crate::{
+    Env,
     testing::{DiskCall, DiskError},
     wal::{Identity, Wal, WalOptions, supply::CHECK_INTERVAL},
-    world::{
-        Disk as _, RealWorld,
-        real::{RealDisk, RealTasks},
-    },
+    world::{self, Disk as _, Tasks},
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{
@@ -25,7 +23,7 @@ use std::{
 fn directory_stays_locked_until_writer_ends() {
     on_node(1, |sim| async move {
         let disk = sim.env(1).disk;
-        let identity = || Identity::open(&disk, Path::new(DIR), CLUSTER, 1, [1; 16]);
+        let identity = || Identity::open(&*disk, Path::new(DIR), CLUSTER, 1, [1; 16]);
         let lock = identity().unwrap().1;
         let wal = open(&sim).unwrap();
         wal.hold_lock(Arc::new(lock));
@@ -53,9 +51,9 @@ fn writer_and_supplier_survive_end_of_runtime() {
     }));
     let dir = tempfile::tempdir().unwrap();
     let options = WalOptions { dir: dir.path().join("data"), ..supplied() };
-    let wal = RealTasks::new(1).block_on(async { Wal::<RealWorld>::open(&RealDisk, options).unwrap() });
-    RealTasks::new(1).block_on(async {
-        RealTasks::sleep(2 * CHECK_INTERVAL).await;
+    let wal = Tasks::new(1).block_on(async { Wal::open(&Env::real().disk, options).unwrap() });
+    Tasks::new(1).block_on(async {
+        world::sleep(2 * CHECK_INTERVAL).await;
         wal.close().await;
     });
     assert_eq!(PANICS.load(Ordering::Relaxed), 0);
@@ -80,7 +78,7 @@ fn removed_spare_is_replaced_on_demand() {
 fn unreadable_identity_copy_counts_as_missing() {
     on_node(1, |sim| async move {
         let disk = sim.env(1).disk;
-        let open = || Identity::open(&disk, Path::new(DIR), CLUSTER, 1, [1; 16]).map(|(identity, _)| identity);
+        let open = || Identity::open(&*disk, Path::new(DIR), CLUSTER, 1, [1; 16]).map(|(identity, _)| identity);
         open().unwrap();
         for nth in 1..=3 {
             sim.fail_disk(1, DiskCall::Read, nth, DiskError::Io);

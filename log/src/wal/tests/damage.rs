@@ -2,7 +2,6 @@
 use super::*;
 use crate::{
     id::ClusterId,
-    testing::SimWorld,
     wal::{Wal, frame::Header},
 };
 use std::path::Path;
@@ -70,7 +69,7 @@ fn recovered_or_read_error(image: &Image) -> Result<Views, String> {
     let image = image.clone();
     on_node(0, |sim| async move {
         restore(&sim.env(1).disk, &image);
-        let wal = Wal::<SimWorld>::open(&sim.env(1).disk, options()).map_err(|error| error.to_string())?;
+        let wal = Wal::open(&sim.env(1).disk, options()).map_err(|error| error.to_string())?;
         for id in wal.partitions() {
             wal.partition(id).entries(0..u64::MAX, u64::MAX).map_err(|error| error.to_string())?;
         }
@@ -187,10 +186,7 @@ fn segments_of_another_node_or_cluster_are_refused_with_its_name() {
         let image = image.clone();
         let halt = on_node(0, |sim| async move {
             restore(&sim.env(1).disk, &image);
-            halted(crate::wal::Wal::<crate::testing::SimWorld>::open(
-                &sim.env(1).disk,
-                crate::wal::WalOptions { cluster, node, ..options() },
-            ))
+            halted(crate::wal::Wal::open(&sim.env(1).disk, crate::wal::WalOptions { cluster, node, ..options() }))
         });
         assert!(matches!(&halt, Halt::WrongIdentity(what) if what.contains("node 1 of cluster")), "{halt}");
     }

@@ -1,7 +1,7 @@
 //! Starts that read only the footers of sealed segments, and reads that use these footers. Also: memory limits.
 use super::*;
 use crate::{
-    testing::{Sim, SimDisk, SimFile, SimWorld},
+    testing::Sim,
     wal::{
         Wal, WalOptions,
         index::TableCache,
@@ -10,8 +10,9 @@ use crate::{
         replay::Files,
         segment::Segments,
     },
-    world::{Disk, DiskFile},
+    world::{Disk, DiskFile, DiskLock},
 };
+use futures::future::BoxFuture;
 use std::{
     io,
     path::Path,
@@ -23,21 +24,18 @@ use std::{
 
 /// A disk that counts the bytes read from files.
 #[derive(Clone, Debug)]
-struct Counting(SimDisk, Arc<AtomicU64>);
+struct Counting(Arc<dyn Disk>, Arc<AtomicU64>);
 
 #[derive(Debug)]
-struct CountingFile(SimFile, Arc<AtomicU64>);
+struct CountingFile(Box<dyn DiskFile>, Arc<AtomicU64>);
 
 impl Counting {
-    fn file(&self, file: SimFile) -> CountingFile {
-        CountingFile(file, self.1.clone())
+    fn file(&self, file: Box<dyn DiskFile>) -> Box<dyn DiskFile> {
+        Box::new(CountingFile(file, self.1.clone()))
     }
 }
 
 impl Disk for Counting {
-    type File = CountingFile;
-    type Lock = <SimDisk as Disk>::Lock;
-
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.0.create_dir_all(path)
     }
@@ -47,13 +45,13 @@ impl Disk for Counting {
     fn exists(&self, path: &Path) -> io::Result<bool> {
         self.0.exists(path)
     }
-    fn create_new(&self, path: &Path) -> io::Result<CountingFile> {
+    fn create_new(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         Ok(self.file(self.0.create_new(path)?))
     }
-    fn open(&self, path: &Path) -> io::Result<CountingFile> {
+    fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         Ok(self.file(self.0.open(path)?))
     }
-    fn open_read(&self, path: &Path) -> io::Result<CountingFile> {
+    fn open_read(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         Ok(self.file(self.0.open_read(path)?))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -65,7 +63,7 @@ impl Disk for Counting {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.0.sync_dir(dir)
     }
-    fn lock(&self, path: &Path) -> io::Result<Self::Lock> {
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         self.0.lock(path)
     }
     fn total_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -93,17 +91,17 @@ impl DiskFile for CountingFile {
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.0.truncate(len)
     }
-    async fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data().await
+    fn sync_data(&self) -> BoxFuture<'_, io::Result<()>> {
+        self.0.sync_data()
     }
     fn sync_all(&self) -> io::Result<()> {
         self.0.sync_all()
     }
 }
 
-fn bytes_read(disk: &SimDisk, depth: Depth) -> u64 {
+fn bytes_read(disk: &Arc<dyn Disk>, depth: Depth) -> u64 {
     let disk = Counting(disk.clone(), Arc::default());
-    let segments = Segments::new(disk.clone(), Path::new(DIR));
+    let segments = Segments::new(Arc::new(disk.clone()), Path::new(DIR));
     let files = Files { segments: &segments, tables: &TableCache::new(0), cluster: CLUSTER, node: 1 };
     recover(files, depth).unwrap();
     disk.1.load(Ordering::Relaxed)
@@ -114,7 +112,7 @@ fn start_reads_only_headers_footers_and_newest_segment() {
     on_node(1, |sim| async move {
         let disk = sim.env(1).disk;
         let wide = || WalOptions { segment_bytes: 64 << 10, ..options() };
-        let wal = Wal::<SimWorld>::open(&disk, wide()).unwrap();
+        let wal = Wal::open(&disk, wide()).unwrap();
         let mut index = 0;
         while wal.stats().segment <= 50 {
             append(&wal.partition(P), vec![payload_entry(1, index, vec![7; 900])]).await.unwrap();
@@ -283,7 +281,7 @@ fn unreadable_log_hash_is_not_corruption() {
         let mut failed = 0;
         for nth in 1..12 {
             sim.fail_disk(1, crate::testing::DiskCall::Read, nth, crate::testing::DiskError::Io);
-            match Wal::<SimWorld>::open(&sim.env(1).disk, options()) {
+            match Wal::open(&sim.env(1).disk, options()) {
                 Err(OpenError::Io { .. }) => failed += 1,
                 // The read was part of rewriting data, so its failure halts the node.
                 Err(OpenError::Halt(Halt::DiskFailed(_))) => {}
@@ -322,7 +320,7 @@ fn cached_tables_stay_within_budget() {
 fn largest_hot_tails_shrink_first_at_node_limit() {
     on_node(1, |sim| async move {
         let wide = WalOptions { hot_tail_bytes: 1 << 20, hot_tail_total_bytes: 64 << 10, ..options() };
-        let wal = Wal::<SimWorld>::open(&sim.env(1).disk, wide).unwrap();
+        let wal = Wal::open(&sim.env(1).disk, wide).unwrap();
         let hot = |id| wal.inner.shared.partitions()[&id].lock().hot_bytes();
         append(&wal.partition(Q), entries(1, 0..20)).await.unwrap();
         let small = hot(Q);
@@ -393,7 +391,7 @@ fn corrupt_footer_at_start_of_newest_segment_is_refused() {
 fn footer_has_only_terms_of_entries_in_its_segment() {
     let mut image = on_node(1, |sim| async move {
         let wide = WalOptions { commit_bytes: 64 << 10, ..options() };
-        let wal = Wal::<SimWorld>::open(&sim.env(1).disk, wide).unwrap();
+        let wal = Wal::open(&sim.env(1).disk, wide).unwrap();
         let log = wal.partition(P);
         append(&log, entries(1, 0..1)).await.unwrap();
         log.purge(LogId { term: 1, index: 0 }).await.unwrap();

@@ -186,8 +186,8 @@ fn golden_identity() {
     let identity = on_node(1, |sim| async move {
         let dir = std::path::Path::new(DIR);
         let disk = sim.env(1).disk;
-        let (mut identity, _lock) = Identity::open(&disk, dir, CLUSTER, 1, *b"an incarnation !").unwrap();
-        identity.set_joined(&disk, dir).unwrap();
+        let (mut identity, _lock) = Identity::open(&*disk, dir, CLUSTER, 1, *b"an incarnation !").unwrap();
+        identity.set_joined(&*disk, dir).unwrap();
         read_file(&disk, &dir.join("identity.1"))
     });
     let mut text = String::new();

@@ -3,7 +3,7 @@ use crate::{
     error::OpenError,
     halt::Halt,
     id::{ClusterId, LogId, PartitionId, Vote},
-    testing::{Sim, SimDisk, SimWorld},
+    testing::Sim,
     wal::{
         EntryKind, LogHash, PartitionLog, PeerIdentity, SupplyOptions, Wal, WalEntry, WalOptions,
         durable::DurableState,
@@ -14,7 +14,7 @@ use crate::{
         replay::Files,
         segment::{Segments, parse_name},
     },
-    world::{Disk as _, DiskFile as _},
+    world::{Disk, DiskFile as _},
 };
 use bytes::Bytes;
 use std::{
@@ -23,11 +23,12 @@ use std::{
     io,
     ops::Range,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 use tokio::sync::oneshot;
 
-pub(super) type TestWal = Wal<SimWorld>;
-pub(super) type Log = PartitionLog<SimWorld>;
+pub(super) type TestWal = Wal;
+pub(super) type Log = PartitionLog;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(*b"a test's cluster");
 pub(super) const DIR: &str = "/data";
@@ -78,7 +79,7 @@ pub(super) fn open_with(sim: &Sim, options: WalOptions) -> Result<TestWal, OpenE
 }
 
 /// Everything that a recovery finds, including the locations of entries in sealed segments, as text.
-fn found(disk: &SimDisk, depth: Depth) -> Result<String, OpenError> {
+fn found(disk: &Arc<dyn Disk>, depth: Depth) -> Result<String, OpenError> {
     let segments = Segments::new(disk.clone(), Path::new(DIR));
     let tables = TableCache::new(0);
     let files = Files { segments: &segments, tables: &tables, cluster: CLUSTER, node: 1 };
@@ -171,20 +172,20 @@ pub(super) async fn reopen_unchanged(sim: &Sim, wal: TestWal) -> TestWal {
 /// The segment files of a WAL, by name.
 pub(super) type Image = BTreeMap<String, Vec<u8>>;
 
-pub(super) fn image(disk: &SimDisk) -> Image {
+pub(super) fn image(disk: &Arc<dyn Disk>) -> Image {
     let dir = Path::new(DIR).join("wal");
     let names = disk.list(&dir).expect("there is a WAL");
     names.into_iter().map(|name| (name.clone(), read_file(disk, &dir.join(name)))).collect()
 }
 
-pub(super) fn read_file(disk: &SimDisk, path: &Path) -> Vec<u8> {
+pub(super) fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Vec<u8> {
     let file = disk.open_read(path).expect("the file is there");
     let mut bytes = vec![0; file.len().expect("it has a length") as usize];
     file.read_exact_at(0, &mut bytes).expect("it is as long as it says");
     bytes
 }
 
-pub(super) fn write_file(disk: &SimDisk, path: &Path, bytes: &[u8]) {
+pub(super) fn write_file(disk: &Arc<dyn Disk>, path: &Path, bytes: &[u8]) {
     let file = disk.create_new(path).or_else(|_| disk.open(path)).expect("the folder is there");
     file.truncate(0).expect("the disk works");
     file.write_all_at(0, &[bytes]).expect("the disk works");
@@ -192,7 +193,7 @@ pub(super) fn write_file(disk: &SimDisk, path: &Path, bytes: &[u8]) {
     disk.sync_dir(path.parent().expect("a file has a folder")).expect("the disk works");
 }
 
-pub(super) fn restore(disk: &SimDisk, image: &Image) {
+pub(super) fn restore(disk: &Arc<dyn Disk>, image: &Image) {
     let dir = Path::new(DIR).join("wal");
     disk.create_dir_all(&dir).expect("the disk works");
     for (name, bytes) in image {
@@ -201,7 +202,7 @@ pub(super) fn restore(disk: &SimDisk, image: &Image) {
     // The manifest must match the number of segments.
     let newest = image.keys().filter_map(|name| parse_name(name)).max();
     let mut manifest = ManifestStore::new(CLUSTER, 1);
-    manifest.advance(disk, Path::new(DIR), newest.unwrap_or(0), &mut || ()).expect("the disk works");
+    manifest.advance(disk.as_ref(), Path::new(DIR), newest.unwrap_or(0), &mut || ()).expect("the disk works");
 }
 
 /// Opens these files and returns their content. Checks that a second open finds the same.

@@ -2,15 +2,18 @@
 use super::*;
 use crate::{
     id::ClusterId,
-    testing::{DiskCall, DiskError, Sim, SimDisk},
+    testing::{DiskCall, DiskError, Sim},
     wal::{
         Identity,
         copies::Triplicate as _,
         identity::{IDENTITY_LEN, mark_lost},
     },
-    world::Disk as _,
+    world::{Disk as _, Disk},
 };
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 fn dir() -> &'static Path {
     Path::new(DIR)
@@ -20,15 +23,15 @@ fn copy(n: usize) -> PathBuf {
     dir().join(format!("identity.{n}"))
 }
 
-fn open_identity(disk: &SimDisk) -> Result<Identity, OpenError> {
-    Identity::open(disk, dir(), CLUSTER, 1, [9; 16]).map(|(identity, _)| identity)
+fn open_identity(disk: &Arc<dyn Disk>) -> Result<Identity, OpenError> {
+    Identity::open(disk.as_ref(), dir(), CLUSTER, 1, [9; 16]).map(|(identity, _)| identity)
 }
 
-fn on_disk<T: Send + 'static>(test: impl FnOnce(SimDisk) -> T + Send + 'static) -> T {
+fn on_disk<T: Send + 'static>(test: impl FnOnce(Arc<dyn Disk>) -> T + Send + 'static) -> T {
     on_node(1, |sim| async move { test(sim.env(1).disk) })
 }
 
-fn pretend_there_is_a_log(disk: &SimDisk) {
+fn pretend_there_is_a_log(disk: &Arc<dyn Disk>) {
     disk.create_dir_all(&dir().join("wal")).unwrap();
     write_file(disk, &dir().join("wal/00000000000000000001.seg"), b"a segment");
 }
@@ -37,11 +40,11 @@ fn pretend_there_is_a_log(disk: &SimDisk) {
 fn new_directory_gets_identity_and_each_open_raises_epoch() {
     on_disk(|disk| {
         for epoch in 1..5 {
-            let identity = Identity::open(&disk, dir(), CLUSTER, 1, [epoch as u8; 16]).unwrap().0;
+            let identity = Identity::open(&*disk, dir(), CLUSTER, 1, [epoch as u8; 16]).unwrap().0;
             assert_eq!((identity.cluster, identity.node, identity.boot_epoch), (CLUSTER, 1, epoch));
             assert_eq!(identity.incarnation, [1; 16], "chosen once");
             assert!(!identity.joined);
-            assert_eq!(Identity::read(&disk, dir()).unwrap(), identity);
+            assert_eq!(Identity::read(&*disk, dir()).unwrap(), identity);
         }
     });
 }
@@ -49,7 +52,7 @@ fn new_directory_gets_identity_and_each_open_raises_epoch() {
 #[test]
 fn open_directory_is_locked() {
     on_disk(|disk| {
-        let open = Identity::open(&disk, dir(), CLUSTER, 1, [1; 16]).unwrap();
+        let open = Identity::open(&*disk, dir(), CLUSTER, 1, [1; 16]).unwrap();
         assert!(matches!(open_identity(&disk), Err(OpenError::Locked(path)) if path == dir()));
         drop(open);
         assert_eq!(open_identity(&disk).unwrap().boot_epoch, 2, "a refused open changes nothing");
@@ -62,7 +65,7 @@ fn directory_of_another_node_or_cluster_is_refused_with_both_names() {
         open_identity(&disk).unwrap();
         let other = ClusterId([2; 16]);
         for (cluster, node) in [(CLUSTER, 2), (other, 1)] {
-            let halt = halted(Identity::open(&disk, dir(), cluster, node, [9; 16]).map(|_| ()));
+            let halt = halted(Identity::open(&*disk, dir(), cluster, node, [9; 16]).map(|_| ()));
             let Halt::WrongIdentity(what) = halt else { panic!("{halt}") };
             assert_eq!(
                 what,
@@ -108,9 +111,9 @@ fn log_without_identity_is_data_loss() {
 fn joined_node_without_log_is_data_loss() {
     on_disk(|disk| {
         let mut identity = open_identity(&disk).unwrap();
-        identity.set_joined(&disk, dir()).unwrap();
-        identity.set_joined(&disk, dir()).unwrap();
-        assert!(Identity::read(&disk, dir()).unwrap().joined);
+        identity.set_joined(&*disk, dir()).unwrap();
+        identity.set_joined(&*disk, dir()).unwrap();
+        assert!(Identity::read(&*disk, dir()).unwrap().joined);
         assert!(matches!(halted(open_identity(&disk)), Halt::DataLoss(_)));
         pretend_there_is_a_log(&disk);
         let identity = open_identity(&disk).unwrap();
@@ -170,7 +173,7 @@ fn older_of_two_copies_one_revision_apart_wins() {
         // The second change stopped after the first copy, and the last copy is corrupt.
         write_file(&disk, &copy(2), &older);
         write_file(&disk, &copy(3), b"rot");
-        assert_eq!(Identity::read(&disk, dir()).unwrap().boot_epoch, 1);
+        assert_eq!(Identity::read(&*disk, dir()).unwrap().boot_epoch, 1);
     });
 }
 
@@ -203,7 +206,7 @@ fn identity_copies_of_different_directories_are_refused() {
         assert!(Identity::decode(&theirs).is_some());
         write_file(&disk, &copy(2), &theirs);
         write_file(&disk, &copy(3), b"rot");
-        assert!(matches!(halted(Identity::read(&disk, dir())), Halt::Corrupt(_)));
+        assert!(matches!(halted(Identity::read(&*disk, dir())), Halt::Corrupt(_)));
     });
 }
 
@@ -215,7 +218,7 @@ fn directory_of_another_format_is_refused_by_nodes_and_tools() {
             bytes[4] = version;
             seal(&mut bytes);
             (1..=3).for_each(|n| write_file(&disk, &copy(n), &bytes));
-            for halt in [open_identity(&disk), Identity::read(&disk, dir())].map(halted) {
+            for halt in [open_identity(&disk), Identity::read(&*disk, dir())].map(halted) {
                 let Halt::IncompatibleBuild(why) = halt else { panic!("{halt}") };
                 assert!(why.starts_with(&format!("/data has format version {version}, ")), "{why}");
             }
@@ -251,7 +254,7 @@ fn identity_copies_several_revisions_apart_are_refused() {
         open_identity(&disk).unwrap();
         write_file(&disk, &copy(2), &oldest);
         write_file(&disk, &copy(3), b"rot");
-        assert!(matches!(halted(Identity::read(&disk, dir())), Halt::Corrupt(_)));
+        assert!(matches!(halted(Identity::read(&*disk, dir())), Halt::Corrupt(_)));
     });
 }
 
@@ -286,9 +289,9 @@ fn power_cut_during_open_never_reuses_boot_epoch() {
 #[test]
 fn directory_marked_lost_is_never_opened_again() {
     on_disk(|disk| {
-        let opened = Identity::open(&disk, dir(), CLUSTER, 1, [1; 16]).unwrap();
-        mark_lost(&disk, dir(), "node 2 knows better").unwrap();
-        mark_lost(&disk, dir(), "so does node 3").unwrap();
+        let opened = Identity::open(&*disk, dir(), CLUSTER, 1, [1; 16]).unwrap();
+        mark_lost(&*disk, dir(), "node 2 knows better").unwrap();
+        mark_lost(&*disk, dir(), "so does node 3").unwrap();
         drop(opened);
         let before = read_file(&disk, &copy(1));
         for _ in 0..3 {
@@ -307,7 +310,7 @@ fn loss_mark_without_reason_survives_power_cut() {
         let marked = async move {
             let opened = open_identity(&node.env(1).disk);
             node.set_disk_capacity(1, Some(node.disk_used(1)));
-            let error = mark_lost(&node.env(1).disk, dir(), "why").unwrap_err();
+            let error = mark_lost(&*node.env(1).disk, dir(), "why").unwrap_err();
             (opened.is_ok(), error.kind())
         };
         let marked = sim.spawn_on(1, marked).await.unwrap();

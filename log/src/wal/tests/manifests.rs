@@ -1,15 +1,18 @@
 //! The manifest: detection of missing segments, and damage to its copies.
 use super::*;
 use crate::{
-    testing::{Sim, SimDisk, SimWorld},
+    testing::Sim,
     wal::{
         Wal, WalOptions,
         copies::{self, Triplicate as _},
         manifest::{Manifest, ManifestStore},
     },
-    world::Disk as _,
+    world::{Disk as _, Disk},
 };
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 fn copy(n: usize) -> PathBuf {
     Path::new(DIR).join(Manifest::FILE_NAMES[n])
@@ -20,14 +23,14 @@ fn segment(number: u64) -> PathBuf {
 }
 
 /// The newest segment according to the copies, which must be equal.
-fn newest(disk: &SimDisk) -> u64 {
+fn newest(disk: &Arc<dyn Disk>) -> u64 {
     let copies = [0, 1, 2].map(|n| Manifest::decode(&read_file(disk, &copy(n))).expect("is intact"));
     assert_eq!((&copies[0], &copies[0]), (&copies[1], &copies[2]));
     copies[0].newest
 }
 
 /// Runs a test on a closed WAL of four segments.
-fn on_four_segments(test: impl FnOnce(SimDisk, Sim) + Send + 'static) {
+fn on_four_segments(test: impl FnOnce(Arc<dyn Disk>, Sim) + Send + 'static) {
     on_node(1, |sim| async move {
         let disk = sim.env(1).disk;
         let wal = open(&sim).unwrap();
@@ -96,7 +99,7 @@ fn manifest_several_segments_behind_is_corruption() {
         }
         let halt = halted(open(&sim));
         assert!(matches!(&halt, Halt::Corrupt(what) if what.contains("the manifest is missing in /data")), "{halt}");
-        ManifestStore::new(CLUSTER, 1).advance(&disk, Path::new(DIR), 2, &mut || ()).unwrap();
+        ManifestStore::new(CLUSTER, 1).advance(&*disk, Path::new(DIR), 2, &mut || ()).unwrap();
         let halt = halted(open(&sim));
         assert!(matches!(&halt, Halt::Corrupt(what) if what.contains("lists segments up to 2")), "{halt}");
     });
@@ -120,9 +123,9 @@ fn one_damaged_manifest_copy_is_repaired_and_two_are_refused() {
 #[test]
 fn manifest_survives_interrupted_changes_after_kill() {
     let dir = Path::new(DIR);
-    let advance = move |disk: SimDisk, to: u64| async move {
-        let mut held = ManifestStore::check(&disk, dir, CLUSTER, 1, to - 1).expect("the manifest holds");
-        held.advance(&disk, dir, to - 1, &mut || ()).and_then(|()| held.advance(&disk, dir, to, &mut || ()))
+    let advance = move |disk: Arc<dyn Disk>, to: u64| async move {
+        let mut held = ManifestStore::check(&*disk, dir, CLUSTER, 1, to - 1).expect("the manifest holds");
+        held.advance(&*disk, dir, to - 1, &mut || ()).and_then(|()| held.advance(&*disk, dir, to, &mut || ()))
     };
     for killed in 1..35 {
         for cut in 1..35 {
@@ -139,7 +142,7 @@ fn manifest_survives_interrupted_changes_after_kill() {
                 sim.power_cut(1);
                 sim.restart(1);
                 let disk = sim.env(1).disk;
-                let held = sim.spawn_on(1, async move { copies::read::<Manifest, _>(&disk, dir).unwrap() });
+                let held = sim.spawn_on(1, async move { copies::read::<Manifest>(&*disk, dir).unwrap() });
                 let held = held.await.unwrap().unwrap_or_else(|missing| panic!("{killed}, {cut}: {missing:?}"));
                 assert!((1..=3).contains(&held.newest), "killed at {killed}, cut at {cut}: {held:?}");
             });
@@ -150,7 +153,7 @@ fn manifest_survives_interrupted_changes_after_kill() {
 #[test]
 fn manifest_of_another_node_is_refused() {
     on_four_segments(|disk, _| {
-        let halt = halted(Wal::<SimWorld>::open(&disk, WalOptions { node: 2, ..options() }));
+        let halt = halted(Wal::open(&disk, WalOptions { node: 2, ..options() }));
         assert!(matches!(&halt, Halt::WrongIdentity(what) if what.contains("belongs to node 1")), "{halt}");
     });
 }

@@ -1,17 +1,14 @@
 //! Reading the log of a node that is not running.
 use super::*;
-use crate::{
-    testing::SimWorld,
-    wal::{Identity, OfflinePartition, Wal, read_offline},
-};
+use crate::wal::{Identity, OfflinePartition, Wal, read_offline};
 use std::path::Path;
 
 #[test]
 fn offline_read_finds_recovered_state_and_changes_nothing() {
     on_node(1, |sim| async move {
         let disk = sim.env(1).disk;
-        let (identity, lock) = Identity::open(&disk, Path::new(DIR), CLUSTER, 1, [9; 16]).unwrap();
-        let wal = Wal::<SimWorld>::open(&disk, options()).unwrap();
+        let (identity, lock) = Identity::open(&*disk, Path::new(DIR), CLUSTER, 1, [9; 16]).unwrap();
+        let wal = Wal::open(&disk, options()).unwrap();
         let log = wal.partition(P);
         append(&log, entries(1, 0..30)).await.unwrap();
         log.save_vote(Vote { term: 4, node: 2, committed: false }).await.unwrap();
@@ -38,9 +35,9 @@ fn offline_read_finds_recovered_state_and_changes_nothing() {
         assert_eq!(offline.entries(P, 0..100, u64::MAX).unwrap(), expected.entries);
         assert_eq!(offline.entries(Q, 0..100, u64::MAX).unwrap(), []);
         assert!(image(&disk) == before);
-        assert!(matches!(Identity::open(&disk, Path::new(DIR), CLUSTER, 1, [9; 16]), Err(OpenError::Locked(_))));
+        assert!(matches!(Identity::open(&*disk, Path::new(DIR), CLUSTER, 1, [9; 16]), Err(OpenError::Locked(_))));
         drop(offline);
-        assert_eq!(Identity::read(&disk, Path::new(DIR)).unwrap(), identity);
+        assert_eq!(Identity::read(&*disk, Path::new(DIR)).unwrap(), identity);
     });
 }
 

@@ -1,11 +1,9 @@
 //! The WAL on a real file system.
 use super::*;
 use crate::{
+    Env,
     wal::{Identity, Wal, WalOptions, read_offline},
-    world::{
-        RealWorld,
-        real::{RealDisk, RealTasks},
-    },
+    world::{Tasks, real::RealDisk},
 };
 use openraft_rt::AsyncRuntime as _;
 use tokio::sync::oneshot;
@@ -15,11 +13,11 @@ fn log_on_real_disk_survives_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("a/data");
     let large: Vec<_> = (0..60).map(|index| payload_entry(1, index, vec![index as u8; 3000])).collect();
-    RealTasks::new(1).block_on(async {
+    Tasks::new(1).block_on(async {
         for round in 0..3 {
             let (_identity, lock) = Identity::open(&RealDisk, &dir, CLUSTER, 1, [1; 16]).unwrap();
-            assert!(matches!(read_offline(&RealDisk, &dir), Err(OpenError::Locked(_))));
-            let wal = Wal::<RealWorld>::open(&RealDisk, WalOptions { dir: dir.clone(), ..supplied() }).unwrap();
+            assert!(matches!(read_offline(&Env::real().disk, &dir), Err(OpenError::Locked(_))));
+            let wal = Wal::open(&Env::real().disk, WalOptions { dir: dir.clone(), ..supplied() }).unwrap();
             let log = wal.partition(P);
             let old = log.entries(0..100, u64::MAX).unwrap();
             assert_eq!(old, large[..20 * round]);
@@ -33,7 +31,7 @@ fn log_on_real_disk_survives_reopening() {
             drop((log, wal, lock));
         }
     });
-    let offline = read_offline(&RealDisk, &dir).unwrap();
+    let offline = read_offline(&Env::real().disk, &dir).unwrap();
     assert_eq!(offline.identity().boot_epoch, 3);
     assert_eq!(offline.entries(P, 0..100, u64::MAX).unwrap(), large);
 }

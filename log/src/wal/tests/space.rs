@@ -114,7 +114,7 @@ fn node_opens_repeatedly_with_no_byte_free() {
     sim.run(async {
         sim.set_disk_capacity(1, Some(8 * SEGMENT));
         let node = sim.clone();
-        let identity = |node: &Sim| Identity::open(&node.env(1).disk, Path::new(DIR), CLUSTER, 1, [7; 16]);
+        let identity = |node: &Sim| Identity::open(&*node.env(1).disk, Path::new(DIR), CLUSTER, 1, [7; 16]);
         let (first, _lock) = sim.spawn_on(1, async move { identity(&node).unwrap() }).await.unwrap();
         let wal = opened(&sim).await;
         let acknowledged = fill(&sim, &wal.partition(P)).await;

@@ -1,5 +1,6 @@
 //! Files and directories of the operating system.
-use crate::world::{Disk, DiskFile};
+use crate::world::{Disk, DiskFile, DiskLock};
+use futures::future::BoxFuture;
 use rustix::fs::OFlags;
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
@@ -19,13 +20,21 @@ pub struct RealDisk;
 
 /// An open file.
 #[derive(Debug)]
-pub struct RealFile(File);
+struct RealFile(File);
+
+impl RealFile {
+    fn boxed(file: File) -> Box<dyn DiskFile> {
+        Box::new(RealFile(file))
+    }
+}
 
 /// An exclusive lock on a file; the operating system releases it when the process ends, however it ends.
 #[derive(Debug)]
-pub struct RealLock {
+struct RealLock {
     file: File,
 }
+
+impl DiskLock for RealLock {}
 
 impl Drop for RealLock {
     /// Closing is not enough: a child process that another thread is starting has a copy of the descriptor for a moment.
@@ -35,9 +44,6 @@ impl Drop for RealLock {
 }
 
 impl Disk for RealDisk {
-    type File = RealFile;
-    type Lock = RealLock;
-
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         if path.is_dir() {
             // An earlier attempt may have ended after creating the directory and before syncing its parent.
@@ -68,16 +74,16 @@ impl Disk for RealDisk {
         path.try_exists()
     }
 
-    fn create_new(&self, path: &Path) -> io::Result<RealFile> {
-        OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE).open(path).map(RealFile)
+    fn create_new(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE).open(path).map(RealFile::boxed)
     }
 
-    fn open(&self, path: &Path) -> io::Result<RealFile> {
-        open_regular(OpenOptions::new().read(true).write(true), path).map(RealFile)
+    fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        open_regular(OpenOptions::new().read(true).write(true), path).map(RealFile::boxed)
     }
 
-    fn open_read(&self, path: &Path) -> io::Result<RealFile> {
-        open_regular(OpenOptions::new().read(true), path).map(RealFile)
+    fn open_read(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        open_regular(OpenOptions::new().read(true), path).map(RealFile::boxed)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -92,11 +98,11 @@ impl Disk for RealDisk {
         File::open(dir)?.sync_all()
     }
 
-    fn lock(&self, path: &Path) -> io::Result<RealLock> {
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         let file =
             open_regular(OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE), path)?;
         match file.try_lock() {
-            Ok(()) => Ok(RealLock { file }),
+            Ok(()) => Ok(Box::new(RealLock { file })),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
@@ -176,9 +182,9 @@ impl DiskFile for RealFile {
         self.0.set_len(len)
     }
 
-    async fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> BoxFuture<'_, io::Result<()>> {
         // fdatasync on Linux. On macOS the standard library also flushes the drive's cache (F_FULLFSYNC).
-        self.0.sync_data()
+        Box::pin(async { self.0.sync_data() })
     }
 
     fn sync_all(&self) -> io::Result<()> {

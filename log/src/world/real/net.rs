@@ -27,7 +27,7 @@ use corduroy_proto::{packet, v1::Packet};
 use corduroy_tls::{ByteStream, NodeTls, PeerCertificate};
 use futures::{
     StreamExt as _,
-    future::{Either, select},
+    future::{BoxFuture, Either, select},
     stream,
 };
 use prost::Message as _;
@@ -78,7 +78,6 @@ const HEADER_LEN: usize = 4;
 pub struct RealNet {
     /// `None`: nothing is encrypted, and no node proves its id.
     pub(super) tls: Option<NodeTls>,
-    pub(crate) audit: ConnectionAudit,
 }
 
 /// The node that has proven to be at the other end of a connection.
@@ -92,51 +91,67 @@ pub(super) struct ProvenPeer {
 struct PeerPort {
     tls: Option<NodeTls>,
     accepted: mpsc::Sender<Connection>,
-    pub(crate) audit: ConnectionAudit,
+    audit: ConnectionAudit,
     refusals: Mutex<RefusalCounter<std::time::Instant>>,
 }
 
 impl Net for RealNet {
-    async fn connect(&self, node: NodeId, address: &str, purpose: Purpose) -> Result<Connection, NetError> {
-        let unreachable = |error: io::Error| NetError::Unreachable(format!("{address}: {error}"));
-        let connecting = async {
-            let stream = TcpStream::connect(address).await.map_err(|error| match error.kind() {
-                io::ErrorKind::ConnectionRefused => NetError::Refused(format!("{address}: {error}")),
-                _ => unreachable(error),
+    fn connect<'a>(
+        &'a self,
+        node: NodeId,
+        address: &'a str,
+        purpose: Purpose,
+    ) -> BoxFuture<'a, Result<Connection, NetError>> {
+        Box::pin(async move {
+            let unreachable = |error: io::Error| NetError::Unreachable(format!("{address}: {error}"));
+            let connecting = async {
+                let stream = TcpStream::connect(address).await.map_err(|error| match error.kind() {
+                    io::ErrorKind::ConnectionRefused => NetError::Refused(format!("{address}: {error}")),
+                    _ => unreachable(error),
+                })?;
+                stream.set_nodelay(true).map_err(unreachable)?;
+                self.open(Box::new(stream), node).await.map_err(unreachable)
+            };
+            let connection = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| {
+                Err(NetError::Unreachable(format!("{address}: no response within {CONNECT_TIMEOUT:?}")))
             })?;
-            stream.set_nodelay(true).map_err(unreachable)?;
-            self.open(Box::new(stream), node).await.map_err(unreachable)
-        };
-        let connection = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| {
-            Err(NetError::Unreachable(format!("{address}: no response within {CONNECT_TIMEOUT:?}")))
-        })?;
-        tracing::debug!(address, ?purpose, "connected to a peer");
-        Ok(connection)
+            tracing::debug!(address, ?purpose, "connected to a peer");
+            Ok(connection)
+        })
     }
 
-    async fn open_tunnel(&self, carrier: Connection, end: TunnelEnd) -> Result<Connection, NetError> {
-        let stream = Box::new(carry(carrier));
-        let opened = match end {
-            TunnelEnd::Caller(node) => self.open(stream, node).await,
-            TunnelEnd::Callee => self.accept_tunnel(stream).await,
-        };
-        opened.map_err(|error| NetError::Unreachable(error.to_string()))
+    fn open_tunnel(&self, carrier: Connection, end: TunnelEnd) -> BoxFuture<'_, Result<Connection, NetError>> {
+        Box::pin(async move {
+            let stream = Box::new(carry(carrier));
+            let opened = match end {
+                TunnelEnd::Caller(node) => self.open(stream, node).await,
+                TunnelEnd::Callee => self.accept_tunnel(stream).await,
+            };
+            opened.map_err(|error| NetError::Unreachable(error.to_string()))
+        })
     }
 
-    async fn listen(&self, address: &str) -> io::Result<mpsc::Receiver<Connection>> {
-        let anonymous = self.tls.as_ref().map(|_| AnonymousMemory::new(HANDSHAKES_BYTES));
-        let limits = ConnectionLimits { anonymous, ..ConnectionLimits::default() };
-        let mut listener = LimitedListener::new(TcpListener::bind(address).await?, limits);
-        let (accepted, connections) = mpsc::channel(ACCEPTED_CONNECTIONS);
-        let tls = self.tls.clone();
-        let audit = self.audit.clone();
-        let port = Arc::new(PeerPort { tls, accepted, audit, refusals: Mutex::default() });
-        tokio::spawn(async move {
-            while let Either::Left((stream, _)) = select(pin!(listener.accept()), pin!(port.accepted.closed())).await {
-                tokio::spawn(port.clone().accept(stream));
-            }
-        });
-        Ok(connections)
+    fn listen<'a>(
+        &'a self,
+        address: &'a str,
+        audit: ConnectionAudit,
+    ) -> BoxFuture<'a, io::Result<mpsc::Receiver<Connection>>> {
+        Box::pin(async move {
+            let anonymous = self.tls.as_ref().map(|_| AnonymousMemory::new(HANDSHAKES_BYTES));
+            let limits = ConnectionLimits { anonymous, ..ConnectionLimits::default() };
+            let mut listener = LimitedListener::new(TcpListener::bind(address).await?, limits);
+            let (accepted, connections) = mpsc::channel(ACCEPTED_CONNECTIONS);
+            let tls = self.tls.clone();
+            let port = Arc::new(PeerPort { tls, accepted, audit, refusals: Mutex::default() });
+            tokio::spawn(async move {
+                while let Either::Left((stream, _)) =
+                    select(pin!(listener.accept()), pin!(port.accepted.closed())).await
+                {
+                    tokio::spawn(port.clone().accept(stream));
+                }
+            });
+            Ok(connections)
+        })
     }
 }
 

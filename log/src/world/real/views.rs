@@ -51,7 +51,7 @@ pub struct RealViews;
 
 /// An open store.
 #[derive(Debug)]
-pub struct RealStore {
+struct RealStore {
     /// `None` after closing.
     db: Option<sled::Db>,
     buffer: WriteBuffer,
@@ -95,14 +95,14 @@ fn sled_config(path: &Path, cache_bytes: u64) -> sled::Config {
 }
 
 /// Opens a store. If sled's threads still hold it after a recent close, retries until they release it.
-fn open(path: &Path, config: &sled::Config) -> Result<RealStore, StoreError> {
+fn open(path: &Path, config: &sled::Config) -> Result<Box<dyn ViewStore>, StoreError> {
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {
         match catch_panic("open", || config.open()) {
             Ok(db) => {
                 // Some file systems have no modes.
                 let _ = restrict_modes(path);
-                return Ok(RealStore { db: Some(db), buffer: WriteBuffer::default() });
+                return Ok(Box::new(RealStore { db: Some(db), buffer: WriteBuffer::default() }));
             }
             Err(StoreError::Failed(why)) if why.contains("could not acquire lock") && Instant::now() < deadline => {
                 thread::sleep(Duration::from_millis(10));
@@ -164,8 +164,6 @@ fn sync_dir(dir: Option<&Path>) {
 }
 
 impl Views for RealViews {
-    type Store = RealStore;
-
     fn list(&self, dir: &Path) -> Result<Vec<String>, StoreError> {
         let read = || -> io::Result<Vec<String>> {
             let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
@@ -181,7 +179,7 @@ impl Views for RealViews {
         }
     }
 
-    fn create(&self, path: &Path, cache_bytes: u64) -> Result<RealStore, StoreError> {
+    fn create(&self, path: &Path, cache_bytes: u64) -> Result<Box<dyn ViewStore>, StoreError> {
         let parent = path.parent().unwrap_or(Path::new("/"));
         fs::DirBuilder::new()
             .mode(DIRECTORY_MODE)
@@ -193,7 +191,7 @@ impl Views for RealViews {
         open(path, &sled_config(path, cache_bytes).create_new(true))
     }
 
-    fn open(&self, path: &Path, cache_bytes: u64) -> Result<RealStore, StoreError> {
+    fn open(&self, path: &Path, cache_bytes: u64) -> Result<Box<dyn ViewStore>, StoreError> {
         // sled would create a missing store.
         let file = path.join("db");
         fs::metadata(&file).map_err(|error| io_failure("open", &file, &error))?;
@@ -341,7 +339,7 @@ impl ViewStore for RealStore {
         catch_panic("flush", || self.db().flush()).map(drop)
     }
 
-    fn close(mut self) -> Result<(), StoreError> {
+    fn close(mut self: Box<Self>) -> Result<(), StoreError> {
         self.flush()?;
         let db = self.db.take();
         catch_panic("close", || {

@@ -9,10 +9,7 @@ use crate::{
 };
 use corduroy_log::{
     Log, LogError, NodeId,
-    world::{
-        RealWorld,
-        real::{ClientListener, ConnectionLimits},
-    },
+    world::real::{ClientListener, ConnectionLimits},
 };
 use corduroy_tls::{NodeTls, Protocol};
 use std::{sync::Arc, time::Duration};
@@ -42,7 +39,7 @@ struct Inner {
 impl Shared {
     pub(crate) fn new(
         mut config: NodeConfig,
-        services: Registry<RealWorld>,
+        services: Registry,
         keys: Option<Arc<Security>>,
         audit: Arc<AuditQueue>,
     ) -> Self {
@@ -113,7 +110,7 @@ impl Shared {
     }
 
     /// The services of this build, and their partitions on this node.
-    pub(crate) fn registry(&self) -> &Registry<RealWorld> {
+    pub(crate) fn registry(&self) -> &Registry {
         &self.0.services.registry
     }
 

@@ -20,8 +20,7 @@ use bytes::Bytes;
 use corduroy_log::{
     Calls, Config, Env, Log, LogError, MachineFactory, Member, MemberState, NewTopic, Readiness,
     backup::{BackupError, BackupReplay, Progress},
-    check_name, check_topic_name,
-    world::{RealWorld, World},
+    check_name, check_topic_name, world,
 };
 use corduroy_proto::runtime::{self as pb, service_call};
 use prost::Message;
@@ -45,8 +44,9 @@ const TOPIC_RETRY: Duration = Duration::from_millis(100);
 /// The services of a node. Clones share them. Each start of a node needs a new registry.
 ///
 /// **Invariant**: settings are read when the services start, so the order of the calls that build it does not matter.
-pub struct Registry<W: World = RealWorld> {
-    hosts: BTreeMap<&'static str, Arc<ServiceHost<W>>>,
+#[derive(Clone, Default)]
+pub struct Registry {
+    hosts: BTreeMap<&'static str, Arc<ServiceHost>>,
     pub(crate) effects: Arc<EffectFunctions>,
     /// The error for a name that was used twice.
     duplicate: Option<String>,
@@ -55,56 +55,20 @@ pub struct Registry<W: World = RealWorld> {
     pub(crate) time_floor: Option<TimeFloor>,
     pub(crate) config: ServiceConfig,
     pub(crate) max_ages: BTreeMap<&'static str, Duration>,
-    pub(crate) loops: LoopMonitor<W>,
+    pub(crate) loops: LoopMonitor,
     /// Names of the services that this node runs.
     enabled: Arc<OnceLock<Vec<&'static str>>>,
-    log: Arc<OnceLock<Log<W>>>,
+    log: Arc<OnceLock<Log>>,
     pub(crate) group_mailbox: Mailbox,
 }
 
-impl<W: World> Clone for Registry<W> {
-    fn clone(&self) -> Self {
-        Registry {
-            hosts: self.hosts.clone(),
-            effects: self.effects.clone(),
-            duplicate: self.duplicate.clone(),
-            observer: self.observer.clone(),
-            time_floor: self.time_floor.clone(),
-            config: self.config.clone(),
-            max_ages: self.max_ages.clone(),
-            loops: self.loops.clone(),
-            enabled: self.enabled.clone(),
-            log: self.log.clone(),
-            group_mailbox: self.group_mailbox.clone(),
-        }
-    }
-}
-
-impl<W: World> Default for Registry<W> {
-    fn default() -> Self {
-        Registry {
-            hosts: BTreeMap::new(),
-            effects: Arc::default(),
-            duplicate: None,
-            observer: None,
-            time_floor: None,
-            config: ServiceConfig::default(),
-            max_ages: BTreeMap::new(),
-            loops: LoopMonitor::default(),
-            enabled: Arc::default(),
-            log: Arc::default(),
-            group_mailbox: Mailbox::default(),
-        }
-    }
-}
-
-impl<W: World> fmt::Debug for Registry<W> {
+impl fmt::Debug for Registry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.hosts.keys()).finish()
     }
 }
 
-impl<W: World> Registry<W> {
+impl Registry {
     /// Sets the settings of all services.
     pub fn config(mut self, config: ServiceConfig) -> Self {
         self.config = config;
@@ -156,7 +120,7 @@ impl<W: World> Registry<W> {
 
     /// Adds the same services, effects and settings to a simulated node.
     #[cfg(feature = "testing")]
-    pub(crate) fn add_to<V: World>(&self, registry: Registry<V>) -> Registry<V> {
+    pub(crate) fn add_to(&self, registry: Registry) -> Registry {
         let Registry { effects, duplicate, max_ages, .. } = self.clone();
         self.hosts().fold(Registry { effects, duplicate, max_ages, ..registry }, |all, host| {
             all.any_service(host.service.clone(), host.partitions)
@@ -165,7 +129,7 @@ impl<W: World> Registry<W> {
 
     /// Puts these services in the place of those with the same names on a simulated node.
     #[cfg(feature = "testing")]
-    pub(crate) fn replace_in<V: World>(&self, registry: Registry<V>) -> Registry<V> {
+    pub(crate) fn replace_in(&self, registry: Registry) -> Registry {
         self.hosts().fold(registry, |mut all, host| {
             all.hosts.remove(host.name());
             all.any_service(host.service.clone(), host.partitions)
@@ -236,7 +200,7 @@ impl<W: World> Registry<W> {
 
     /// Whether a topic belongs to a service, which alone may create it and append to it. Its data outlives the nodes
     /// that run the service, so this is also true if no node does any more.
-    pub fn is_service_topic(&self, log: &Log<W>, topic: &str) -> bool {
+    pub fn is_service_topic(&self, log: &Log, topic: &str) -> bool {
         log.is_service_topic(topic) || (self.hosts.contains_key(topic) && log.has_service(topic))
     }
 
@@ -268,7 +232,7 @@ impl<W: World> Registry<W> {
     /// The dead letters of each partition that this node leads, with service and partition number.
     pub(crate) fn dead_letters(&self) -> Vec<(&'static str, u32, DeadLetters)> {
         let enabled = self.enabled_services().filter_map(|name| self.hosts.get(name));
-        let of = |host: &Arc<ServiceHost<W>>| {
+        let of = |host: &Arc<ServiceHost>| {
             let name = host.name();
             host.dead_letters().into_iter().map(move |(partition, letters)| (name, partition, letters))
         };
@@ -281,22 +245,22 @@ impl<W: World> Registry<W> {
         enabled.flat_map(|host| host.backlogs(self.config.keep)).collect()
     }
 
-    pub(crate) fn host(&self, service: &str) -> Option<&Arc<ServiceHost<W>>> {
+    pub(crate) fn host(&self, service: &str) -> Option<&Arc<ServiceHost>> {
         self.hosts.get(service)
     }
 
     #[cfg(feature = "testing")]
-    pub(crate) fn hosts(&self) -> impl Iterator<Item = &Arc<ServiceHost<W>>> {
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &Arc<ServiceHost>> {
         self.hosts.values()
     }
 
     /// The log, once it is open.
-    pub(crate) fn log(&self) -> Result<&Log<W>, LogError> {
+    pub(crate) fn log(&self) -> Result<&Log, LogError> {
         self.log.get().ok_or_else(|| LogError::Unavailable("this node is starting".into()))
     }
 
     /// The consumer groups of the cluster, once the log is open.
-    pub(crate) fn groups(&self) -> Result<Groups<W>, LogError> {
+    pub(crate) fn groups(&self) -> Result<Groups, LogError> {
         Ok(Groups { log: self.log()?.clone(), mailbox: self.group_mailbox.clone() })
     }
 
@@ -361,7 +325,7 @@ impl<W: World> Registry<W> {
 
     /// Creates the missing topics of this node's services, and leads their partitions until the log stops. The functions of effects
     /// get `node`.
-    pub(crate) fn start(&self, log: &Log<W>, node: Arc<dyn Any + Send + Sync>) {
+    pub(crate) fn start(&self, log: &Log, node: Arc<dyn Any + Send + Sync>) {
         if self.log.set(log.clone()).is_err() {
             unreachable!("a registry is used for one start of a node");
         }
@@ -376,12 +340,12 @@ impl<W: World> Registry<W> {
                 effects: self.effects.clone(),
                 node: node.clone(),
             }));
-            drop(W::spawn(self.clone().create_topic(log.clone(), host.name(), host.partitions)));
+            drop(world::spawn(self.clone().create_topic(log.clone(), host.name(), host.partitions)));
         }
     }
 
     /// Creates the topic of a service as soon as enough nodes run it.
-    async fn create_topic(self, log: Log<W>, name: &'static str, partitions: u32) {
+    async fn create_topic(self, log: Log, name: &'static str, partitions: u32) {
         let new = NewTopic {
             service: Some(name.into()),
             replication: self.config.replication,
@@ -394,19 +358,19 @@ impl<W: World> Registry<W> {
                     Err(error) => tracing::debug!(topic = name, %error, "cannot create the topic yet"),
                 }
             }
-            W::sleep(TOPIC_RETRY).await;
+            world::sleep(TOPIC_RETRY).await;
         }
     }
 
     /// Number of nodes that must run a service before its topic is created.
-    pub(crate) fn needed_nodes(&self, log: &Log<W>, service: &str) -> u32 {
+    pub(crate) fn needed_nodes(&self, log: &Log, service: &str) -> u32 {
         let listed = self.config.listed_nodes.get(service).copied().unwrap_or(REPLICATION);
         let members = staying_members(log).count() as u32;
         self.config.replication.unwrap_or(REPLICATION.min(listed).min(members))
     }
 
     /// Number of replicas that no node has, although their topics or this node's services ask for them.
-    pub(crate) fn unplaced_replicas(&self, log: &Log<W>) -> u32 {
+    pub(crate) fn unplaced_replicas(&self, log: &Log) -> u32 {
         let lacking = log.topics().into_iter().flat_map(|topic| {
             let is_own = self.enabled_services().any(|name| name == topic.name);
             let asked = self.config.replication.filter(|_| is_own).unwrap_or(0).max(topic.replication);
@@ -426,12 +390,12 @@ impl<W: World> Registry<W> {
     }
 
     /// The services of this node that have no topic yet.
-    pub(crate) fn waiting_services(&self, log: &Log<W>) -> Vec<&'static str> {
+    pub(crate) fn waiting_services(&self, log: &Log) -> Vec<&'static str> {
         self.enabled_services().filter(|name| log.topic(name).is_none()).collect()
     }
 
     /// A readiness check for each of these. One that waits for more nodes must not take the traffic from the other services.
-    pub(crate) fn check_waiting_services(&self, log: &Log<W>) -> Vec<Readiness> {
+    pub(crate) fn check_waiting_services(&self, log: &Log) -> Vec<Readiness> {
         let waiting = self.waiting_services(log);
         let has_others = waiting.len() < self.enabled_services().count();
         let check = |name: &str| {
@@ -481,11 +445,11 @@ fn is_enabled(services: &[String], name: &str) -> bool {
     services.is_empty() || services.iter().any(|service| service == name)
 }
 
-fn staying_members<W: World>(log: &Log<W>) -> impl Iterator<Item = Member> {
+fn staying_members(log: &Log) -> impl Iterator<Item = Member> {
     log.members().into_iter().filter(|member| member.state == MemberState::Active)
 }
 
 /// Number of members that run a service. `None`: not all have announced their services yet.
-fn count_nodes<W: World>(log: &Log<W>, service: &str) -> Option<u32> {
+fn count_nodes(log: &Log, service: &str) -> Option<u32> {
     staying_members(log).map(|member| Some(u32::from(member.services?.iter().any(|name| name == service)))).sum()
 }

@@ -33,14 +33,13 @@ pub(crate) use self::{coordinator::summary, offsets::ResetTo};
 use self::call_ids::{OpenCall, SentCalls};
 use corduroy_log::{
     LeaderSearch, Leadership, LimitUsage, Log, LogError, NewTopic, check_cursor_name,
-    world::{RealWorld, World},
+    world::{self, Instant},
 };
 use corduroy_proto::{
     groups::{Group, GroupAnswer, GroupCall, GroupSummary, Verdict, group_call::Action},
     runtime::{ServiceCall, service_call::What},
 };
 use futures::future::BoxFuture;
-use openraft_rt::Instant as _;
 use prost::Message as _;
 use std::{
     sync::{
@@ -125,12 +124,12 @@ fn explain(verdict: Verdict) -> &'static str {
 
 /// The groups of a cluster, from any of its nodes. It checks no rights.
 #[derive(Debug)]
-pub struct Groups<W: World = RealWorld> {
-    pub(crate) log: Log<W>,
+pub struct Groups {
+    pub(crate) log: Log,
     pub(crate) mailbox: Mailbox,
 }
 
-impl<W: World> Groups<W> {
+impl Groups {
     /// Sends a call to the coordinator, and repeats it for up to 3 s while there is none.
     pub fn call<'a>(&'a self, call: &'a GroupCall) -> BoxFuture<'a, Result<GroupAnswer, GroupError>> {
         Box::pin(async move {
@@ -144,11 +143,11 @@ impl<W: World> Groups<W> {
             self.create_topic().await?;
 
             let open = (!is_read).then(|| self.mailbox.sent.begin());
-            let began = W::now();
+            let began = Instant::now();
             // Only its pauses are used. An attempt goes to the known leader, because its id contains the term of that leader.
             let mut search = LeaderSearch::new(None);
             loop {
-                match W::timeout(ATTEMPT_TIMEOUT, self.attempt(call, open.as_ref()))
+                match world::timeout(ATTEMPT_TIMEOUT, self.attempt(call, open.as_ref()))
                     .await
                     .unwrap_or_else(|_| Err("no answer".into()))
                 {
@@ -157,7 +156,7 @@ impl<W: World> Groups<W> {
                     Err(why) if began.elapsed() >= CALL_TIMEOUT => {
                         return Err(LogError::Unavailable(format!("the coordinator of groups: {why}")).into());
                     }
-                    Err(_) => W::sleep(search.failed(None)).await,
+                    Err(_) => world::sleep(search.failed(None)).await,
                 }
             }
         })

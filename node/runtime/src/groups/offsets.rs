@@ -1,9 +1,12 @@
 //! The offsets of a group: the cursors that have its name.
 use super::{GroupError, Groups};
-use corduroy_log::{Consistency::Linearizable, LogError, Offset, Timestamp, world::World};
+use corduroy_log::{
+    Consistency::Linearizable,
+    LogError, Offset, Timestamp,
+    world::{self, Instant},
+};
 use corduroy_proto::groups::{FenceRequest, group_call::Action};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use openraft_rt::Instant as _;
 use std::{ops::Range, time::Duration};
 
 /// Calls to partitions that one operation has in flight.
@@ -40,7 +43,7 @@ async fn for_each<T, R, F: Future<Output = Result<R, LogError>>>(
     stream::iter(items).map(call).buffered(CONCURRENT_CALLS).try_collect().await
 }
 
-impl<W: World> Groups<W> {
+impl Groups {
     /// The partitions of those of the topics that exist.
     pub fn partitions(&self, topics: &[String]) -> Vec<(String, u32)> {
         let existing = topics.iter().filter_map(|topic| self.log.topic(topic));
@@ -101,7 +104,7 @@ impl<W: World> Groups<W> {
 
     /// Cursors that were changed at this time or later stay: a consumer without a group has taken them over.
     async fn delete_before(&self, name: &str, time: Timestamp) -> Result<(), GroupError> {
-        let began = W::now();
+        let began = Instant::now();
         let topics = self.get(name).await?.topics;
         let fence = self.reserve(name, FenceRequest::default()).await?;
 
@@ -125,7 +128,7 @@ impl<W: World> Groups<W> {
     /// Deletes unused classic groups while this node is the coordinator.
     pub(super) async fn delete_unused(&self) {
         loop {
-            W::sleep(SWEEP_INTERVAL).await;
+            world::sleep(SWEEP_INTERVAL).await;
             if let Some(now) = self.leadership().and(self.log.time().earliest)
                 && let Err(error) = self.sweep(now).await
             {

@@ -10,11 +10,10 @@ use super::{
 };
 use corduroy_log::{
     Consistency, LogError, NewRecord, Offset, Partition, Term, Timestamp,
-    world::{InstantOf, World},
+    world::{self, Instant},
 };
 use corduroy_proto::groups::{Group, GroupAnswer};
 use futures::future::join;
-use openraft_rt::Instant as _;
 use prost::Message as _;
 use std::{collections::BTreeMap, ops::Range, sync::atomic::Ordering, time::Duration};
 use tokio::sync::mpsc;
@@ -31,8 +30,8 @@ const OUTDATED_RECORDS: u64 = 4;
 const RECORD_OVERHEAD: u64 = 128;
 
 /// The coordinator of one term.
-struct Running<W: World> {
-    partition: Partition<W>,
+struct Running {
+    partition: Partition,
     term: Term,
     coordinator: Coordinator,
     /// The end of the partition, and the bytes of its records.
@@ -44,10 +43,10 @@ struct Running<W: World> {
     group_bytes: u64,
     uptime: Duration,
     next_tick: Duration,
-    last_round: InstantOf<W>,
+    last_round: Instant,
 }
 
-impl<W: World> Groups<W> {
+impl Groups {
     /// Answers the calls in the mailbox, until it is dropped.
     pub(crate) async fn run(&self) {
         let (sender, mut mailbox) = mpsc::channel(MAX_CALLS);
@@ -58,7 +57,7 @@ impl<W: World> Groups<W> {
             let mut calls = Vec::new();
             loop {
                 let pause = if running.is_some() { TICK } else { 4 * TICK };
-                drop(W::timeout(pause, mailbox.recv_many(&mut calls, MAX_CALLS)).await);
+                world::timeout(pause, mailbox.recv_many(&mut calls, MAX_CALLS)).await.ok();
                 // Their senders have given up, and may have sent later calls.
                 calls.retain(|(_, reply)| !reply.is_closed());
 
@@ -77,14 +76,14 @@ impl<W: World> Groups<W> {
     }
 
     /// The partition and the term, if this node is the coordinator.
-    pub(super) fn leadership(&self) -> Option<(Partition<W>, Term)> {
+    pub(super) fn leadership(&self) -> Option<(Partition, Term)> {
         let partition = self.log.partition(TOPIC, 0).ok()?;
         partition.leader_term().map(|term| (partition, term))
     }
 
     async fn round(
         &self,
-        kept: &mut Option<Running<W>>,
+        kept: &mut Option<Running>,
         answered: &mut AnsweredCalls,
         calls: &[Envelope],
     ) -> Result<Vec<Result<GroupAnswer, String>>, LogError> {
@@ -106,8 +105,8 @@ impl<W: World> Groups<W> {
     }
 }
 
-impl<W: World> Running<W> {
-    async fn load(partition: Partition<W>, term: Term, record_bytes: u64) -> Result<Self, LogError> {
+impl Running {
+    async fn load(partition: Partition, term: Term, record_bytes: u64) -> Result<Self, LogError> {
         let Range { start: mut end, end: stored_end } = partition.offsets(Consistency::Linearizable).await?;
         let mut latest = BTreeMap::new();
         let mut stored_bytes = 0;
@@ -132,7 +131,7 @@ impl<W: World> Running<W> {
             group_bytes: 0,
             uptime: Duration::ZERO,
             next_tick: TICK,
-            last_round: W::now(),
+            last_round: Instant::now(),
         })
     }
 
@@ -142,7 +141,7 @@ impl<W: World> Running<W> {
         calls: &[Envelope],
         log_time: Timestamp,
     ) -> Vec<Result<GroupAnswer, String>> {
-        self.uptime += std::mem::replace(&mut self.last_round, W::now()).elapsed().min(LONGEST_ROUND);
+        self.uptime += std::mem::replace(&mut self.last_round, Instant::now()).elapsed().min(LONGEST_ROUND);
         let now = Now { uptime: self.uptime, log_time };
 
         let answer = |(call, _): &Envelope| match call.id {

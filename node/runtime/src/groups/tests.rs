@@ -7,7 +7,8 @@ use crate::engine::registry::Registry;
 use corduroy_log::{
     Consistency::Linearizable,
     NewRecord, NodeId, Timestamp,
-    testing::{Sim, SimCluster, SimLink, SimWorld, rounds},
+    testing::{Sim, SimCluster, SimLink, rounds},
+    world,
 };
 use corduroy_proto::groups::{
     Assignment, ClassicAssignment, ClassicJoin, ClassicSync, FenceRequest, HeartbeatRequest, HeartbeatResponse, Member,
@@ -228,7 +229,7 @@ fn rebalance_goes_on_without_members_that_do_not_take_part() {
 /// Four nodes, so that one has no replica. Records are small, so that `_groups` is trimmed often.
 struct SimGroups {
     cluster: SimCluster,
-    registries: Arc<Mutex<BTreeMap<NodeId, Registry<SimWorld>>>>,
+    registries: Arc<Mutex<BTreeMap<NodeId, Registry>>>,
     turn: Cell<u64>,
 }
 
@@ -251,7 +252,7 @@ impl SimGroups {
         groups
     }
 
-    fn of(&self, log: Log<SimWorld>) -> Groups<SimWorld> {
+    fn of(&self, log: Log) -> Groups {
         Groups { mailbox: self.registries.lock().unwrap()[&log.node()].group_mailbox.clone(), log }
     }
 
@@ -263,11 +264,11 @@ impl SimGroups {
     /// Runs something on the next node. `None`: that is down, or has not answered in time.
     async fn on_any<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
-        work: impl FnOnce(Groups<SimWorld>) -> F,
+        work: impl FnOnce(Groups) -> F,
     ) -> Option<T> {
         let node = self.turn.replace(self.turn.get() + 1) % 4 + 1;
         let task = self.cluster.sim().spawn_on(node, work(self.of(self.cluster.log(node)?)));
-        SimWorld::timeout(SECOND, task).await.ok()?.ok()
+        world::timeout(SECOND, task).await.ok()?.ok()
     }
 
     async fn call(&self, call: GroupCall) -> Result<GroupAnswer, Verdict> {
@@ -323,7 +324,7 @@ struct History {
 impl History {
     async fn goes_on(&self, id: usize) -> bool {
         loop {
-            SimWorld::sleep(SECOND / 3).await;
+            world::sleep(SECOND / 3).await;
             if self.paused.get() != Some(id) {
                 return !self.is_over.get();
             }
@@ -463,7 +464,7 @@ fn trimmed_topic_has_all_groups_and_unused_classic_ones_are_deleted() {
         let stored = cluster.stored().await;
         cluster.depose(0).await;
         assert_eq!(cluster.stored().await, stored);
-        let script = async |groups: Groups<SimWorld>| {
+        let script = async |groups: Groups| {
             let log = &groups.log;
             assert!(log.offsets(TOPIC, 0, Linearizable).await?.start > 100);
             let time = log.commit_cursor("t1", 0, "classic", 1, 0, "").await?.time;

@@ -57,7 +57,7 @@ async fn bind(address: SocketAddr, purpose: &'static str, flag: &'static str) ->
 /// Opens the ports of a node. If it joins a running cluster, this waits for a member, and completes the configuration.
 pub(crate) async fn open_ports(config: &mut NodeConfig, site: &site::Site) -> Result<Ports, StartError> {
     let Some(JoinConfig { contacts }) = config.join.clone() else { return Ports::open(&config.listen).await };
-    let saved = saved_address(&Env::real().disk, &config.log.dir)?;
+    let saved = saved_address(&*Env::real().disk, &config.log.dir)?;
     let (listen, mut ports) = choose_ports(config.listen, saved.as_ref()).await?;
     let configured = config.log.nodes.first().map_or("", |own| &*own.peer);
     let host = match split_address(configured) {

@@ -3,7 +3,7 @@
 use crate::security::audit::{AuditRecord, TOPIC, record::hash};
 use crate::security::guard::Guard;
 use bytes::Bytes;
-use corduroy_log::{Consistency, Log, LogError, NewRecord, NewTopic, Offset, Retention, world::World};
+use corduroy_log::{Consistency, Log, LogError, NewRecord, NewTopic, Offset, Retention};
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::{
     sync::mpsc,
@@ -73,7 +73,7 @@ async fn write_batch(guard: &Guard, end: &mut Option<ChainEnd>, records: &[Audit
 }
 
 /// Appends records to the chain. `end`: `None` if nothing is known about it.
-async fn append<W: World>(log: &Log<W>, end: &mut Option<ChainEnd>, records: &[AuditRecord]) -> Result<(), LogError> {
+async fn append(log: &Log, end: &mut Option<ChainEnd>, records: &[AuditRecord]) -> Result<(), LogError> {
     let known = match end {
         Some(known) => known,
         None => end.insert(ChainEnd::find(log).await?),
@@ -83,7 +83,7 @@ async fn append<W: World>(log: &Log<W>, end: &mut Option<ChainEnd>, records: &[A
 
 impl ChainEnd {
     /// Reads the last record of the topic, which is created if needed.
-    async fn find<W: World>(log: &Log<W>) -> Result<Self, LogError> {
+    async fn find(log: &Log) -> Result<Self, LogError> {
         if log.topic(TOPIC).is_none() {
             match log.create_topic(NewTopic { retention: RETENTION, ..NewTopic::new(TOPIC, 1) }).await {
                 Ok(_) => return Ok(ChainEnd::default()),
@@ -97,7 +97,7 @@ impl ChainEnd {
     }
 
     /// Reads the kept records from this offset on. Returns the current end, and the value of the first of these records.
-    async fn follow<W: World>(&self, log: &Log<W>) -> Result<(Self, Option<Bytes>), LogError> {
+    async fn follow(&self, log: &Log) -> Result<(Self, Option<Bytes>), LogError> {
         let Range { start, end: current } = log.offsets(TOPIC, 0, Consistency::Linearizable).await?;
         let mut end =
             if self.offset < start { ChainEnd { offset: start, ..ChainEnd::default() } } else { self.clone() };
@@ -127,7 +127,7 @@ impl ChainEnd {
     }
 
     /// Appends records, and moves behind them.
-    async fn append<W: World>(&mut self, log: &Log<W>, records: &[AuditRecord]) -> Result<(), LogError> {
+    async fn append(&mut self, log: &Log, records: &[AuditRecord]) -> Result<(), LogError> {
         loop {
             let (values, end) = self.chain(records);
             let new = values.iter().cloned().map(NewRecord::new).collect();
@@ -152,32 +152,32 @@ impl ChainEnd {
 mod tests {
     use super::*;
     use crate::security::audit::{AuditEvent, Outcome, verify};
-    use corduroy_log::testing::{Sim, SimCluster, SimWorld};
+    use corduroy_log::testing::{Sim, SimCluster};
 
     const RECORDS: usize = 20;
 
-    async fn write_one(log: &Log<SimWorld>, end: &mut Option<ChainEnd>, action: &str) -> Result<(), LogError> {
+    async fn write_one(log: &Log, end: &mut Option<ChainEnd>, action: &str) -> Result<(), LogError> {
         let event = AuditEvent { principal: "ada".into(), address: None, action: action.into() };
         append(log, end, &[AuditRecord::new(event, Outcome::Succeeded, "")]).await
     }
 
-    async fn write_records<W: World>(log: Log<W>) {
+    async fn write_records(log: Log) {
         let mut end = None;
         for number in 0..RECORDS {
             let principal = format!("node/{}", log.node());
             let action = number.to_string();
             let record = AuditRecord::new(AuditEvent { principal, address: None, action }, Outcome::Succeeded, "");
             while append(&log, &mut end, std::slice::from_ref(&record)).await.is_err() {
-                W::sleep(Duration::from_millis(50)).await;
+                world::sleep(Duration::from_millis(50)).await;
             }
-            W::sleep(Duration::from_millis(100)).await;
+            world::sleep(Duration::from_millis(100)).await;
         }
     }
 
     #[test]
     fn chain_continues_after_all_of_its_records_were_deleted() {
         let sim = Sim::seed(1);
-        let script = async |log: Log<SimWorld>| {
+        let script = async |log: Log| {
             // Each kind of writer comes first once: one that knows the end, one that is behind, and a new one.
             for first in 0..3 {
                 let mut ends = [None, None, None];
@@ -185,7 +185,7 @@ mod tests {
                 write_one(&log, &mut ends[0], "second").await?;
                 assert_eq!(log.topic(TOPIC).map(|topic| topic.retention), Some(RETENTION));
                 log.set_retention(TOPIC, Retention { age: Some(Duration::from_secs(1)), bytes: None }).await?;
-                SimWorld::sleep(Duration::from_secs(15)).await;
+                world::sleep(Duration::from_secs(15)).await;
                 log.set_retention(TOPIC, RETENTION).await?;
                 for (turn, action) in ["a", "b", "c"].into_iter().enumerate() {
                     write_one(&log, &mut ends[(first + turn) % 3], action).await?;
@@ -222,7 +222,7 @@ mod tests {
                 for writer in writers {
                     writer.await.expect("the node runs");
                 }
-                let read = cluster.on(1, async |log: Log<SimWorld>| {
+                let read = cluster.on(1, async |log: Log| {
                     log.partition(TOPIC, 0)?.read(0, u64::MAX, u32::MAX, Consistency::Linearizable).await
                 });
                 let records = read.await.expect("the node runs").expect("a majority runs").records;

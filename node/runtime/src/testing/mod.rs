@@ -44,7 +44,7 @@ use tempfile::TempDir;
 /// The commands that a partition remembers, by idempotency key.
 pub type StoredCommands = BTreeMap<crate::service::CommandId, PastCommand>;
 
-pub(crate) type SimRegistry = crate::Registry<corduroy_log::testing::SimWorld>;
+pub(crate) type SimRegistry = crate::Registry;
 
 /// Time limit until all nodes are ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -13,8 +13,8 @@ use crate::{
 use corduroy_log::{
     Config, Consistency, Log, LogError, NodeId,
     backup::RestoreSource,
-    testing::{Sim as World, SimCluster, SimWorld, StartError, TaskError},
-    world::Clock as _,
+    testing::{Sim as World, SimCluster, StartError},
+    world::{Clock as _, TaskError},
 };
 use std::{
     collections::BTreeMap,
@@ -42,10 +42,10 @@ type ReplicaHash = (NodeId, u64, u64, u32);
 const CHANGES: u64 = 1 << 10;
 
 /// The services of each node, by its id.
-type Registries = Arc<Mutex<BTreeMap<NodeId, Registry<SimWorld>>>>;
+type Registries = Arc<Mutex<BTreeMap<NodeId, Registry>>>;
 
 /// Adds the services of one build to an empty registry.
-type Build = Arc<dyn Fn(Registry<SimWorld>) -> Registry<SimWorld> + Send + Sync>;
+type Build = Arc<dyn Fn(Registry) -> Registry + Send + Sync>;
 
 /// A simulated cluster that begins with nodes 1 to n, with services. Clones refer to the same cluster. Methods take and
 /// return the numbers of machines, as those of [`SimCluster`] do.
@@ -110,7 +110,7 @@ impl ServiceSim {
     pub async fn cluster(
         &self,
         nodes: u64,
-        services: impl Fn(Registry<SimWorld>) -> Registry<SimWorld> + Send + Sync + 'static,
+        services: impl Fn(Registry) -> Registry + Send + Sync + 'static,
     ) -> SimServices {
         self.cluster_with(nodes, services, |_| {}).await
     }
@@ -122,7 +122,7 @@ impl ServiceSim {
     pub async fn cluster_with(
         &self,
         nodes: u64,
-        services: impl Fn(Registry<SimWorld>) -> Registry<SimWorld> + Send + Sync + 'static,
+        services: impl Fn(Registry) -> Registry + Send + Sync + 'static,
         adjust: impl Fn(&mut Config) + Send + Sync + 'static,
     ) -> SimServices {
         let cluster = self.stopped_cluster(nodes, Arc::new(services), adjust);
@@ -139,7 +139,7 @@ impl ServiceSim {
         &self,
         backup: impl AsRef<Path>,
         nodes: u64,
-        services: impl Fn(Registry<SimWorld>) -> Registry<SimWorld> + Send + Sync + 'static,
+        services: impl Fn(Registry) -> Registry + Send + Sync + 'static,
     ) -> SimServices {
         let backup = backup.as_ref();
         let fail = |error: &dyn fmt::Display| -> ! { panic!("cannot restore {}: {error}", backup.display()) };
@@ -223,11 +223,7 @@ impl SimServices {
 
     /// As [`SimServices::restart`], with another build from now on: a step of a rolling update, or of a rollback. Two types with the
     /// same service name play two builds.
-    pub async fn deploy(
-        &self,
-        node: NodeId,
-        services: impl Fn(Registry<SimWorld>) -> Registry<SimWorld> + Send + Sync + 'static,
-    ) {
+    pub async fn deploy(&self, node: NodeId, services: impl Fn(Registry) -> Registry + Send + Sync + 'static) {
         lock(&self.builds).insert(self.cluster.node_on(node), Arc::new(services));
         self.restart(node).await;
     }
@@ -261,11 +257,11 @@ impl SimServices {
     }
 
     /// The services of a node. `None`: it was never started.
-    fn registry(&self, node: NodeId) -> Option<Registry<SimWorld>> {
+    fn registry(&self, node: NodeId) -> Option<Registry> {
         lock(&self.registries).get(&self.cluster.node_on(node)).cloned()
     }
 
-    async fn start_services(&self, node: NodeId, log: Log<SimWorld>) {
+    async fn start_services(&self, node: NodeId, log: Log) {
         let registry = self.registry(node).expect("created when the node started");
         let started = self.cluster.sim().spawn_on(node, async move { Services::new(&registry).start(&log) });
         drop(started.await);
@@ -318,7 +314,7 @@ impl SimServices {
     }
 
     /// The services, as a client of the first running node.
-    async fn any(&self) -> Services<SimWorld> {
+    async fn any(&self) -> Services {
         let node = self.cluster.running().first().copied().expect("a node runs");
         Services::new(&self.registry(node).expect("created when the node started"))
     }
@@ -327,13 +323,13 @@ impl SimServices {
     ///
     /// # Panics
     /// `work` panics.
-    pub async fn on<T, F>(&self, node: NodeId, work: impl FnOnce(Services<SimWorld>) -> F) -> Option<T>
+    pub async fn on<T, F>(&self, node: NodeId, work: impl FnOnce(Services) -> F) -> Option<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
         let registry = self.registry(node)?;
-        match self.cluster.on(node, move |_: Log<SimWorld>| work(Services::new(&registry))).await {
+        match self.cluster.on(node, move |_: Log| work(Services::new(&registry))).await {
             Ok(done) => Some(done),
             Err(TaskError::Cancelled) => None,
             Err(TaskError::Panicked(message)) => panic!("{message}"),
@@ -342,7 +338,7 @@ impl SimServices {
 
     /// Starts the task with which a running node coordinates consumer groups. It ends with the node.
     #[doc(hidden)]
-    pub fn start_groups(&self, node: NodeId) -> Option<Arc<Groups<SimWorld>>> {
+    pub fn start_groups(&self, node: NodeId) -> Option<Arc<Groups>> {
         let groups =
             Arc::new(Groups { log: self.cluster.log(node)?, mailbox: self.registry(node)?.group_mailbox.clone() });
         let coordinator = groups.clone();
@@ -391,8 +387,7 @@ impl SimServices {
                     let key = key.to_owned();
                     let command = command.clone();
                     let options = options.clone();
-                    let ask =
-                        async move |services: Services<SimWorld>| services.command::<S>(&key, &command, &options).await;
+                    let ask = async move |services: Services| services.command::<S>(&key, &command, &options).await;
                     self.on(*node, ask).await
                 }
                 None => None,
@@ -446,7 +441,7 @@ impl SimServices {
     /// The commands that each partition on a node remembers, to recognize repetitions.
     pub fn stored_commands(&self, node: NodeId) -> BTreeMap<PartitionKey, super::StoredCommands> {
         let Some(registry) = self.registry(node) else { return BTreeMap::new() };
-        let of = |host: &Arc<ServiceHost<SimWorld>>| {
+        let of = |host: &Arc<ServiceHost>| {
             let name = host.name();
             host.stored_commands().into_iter().map(move |(partition, commands)| ((name, partition), commands))
         };
@@ -493,7 +488,7 @@ impl SimServices {
     /// # Panics
     /// The node does not answer, or a partition cannot be read.
     pub async fn aggregates<S: Contract>(&self, node: NodeId) -> BTreeMap<String, S::State> {
-        let found = self.on(node, async |services: Services<SimWorld>| {
+        let found = self.on(node, async |services: Services| {
             let mut all = BTreeMap::new();
             let partitions = services.partitions(S::NAME).ok_or_else(|| LogError::UnknownTopic(S::NAME.into()))?;
             for partition in 0..partitions {

@@ -14,7 +14,7 @@ use crate::{
 };
 use corduroy_log::{
     Log, LogError, Record,
-    world::{Clock as _, World},
+    world::{self, Clock as _, Instant},
 };
 use corduroy_runtime::{
     calls::Services,
@@ -22,7 +22,6 @@ use corduroy_runtime::{
     streams,
 };
 use futures::StreamExt as _;
-use openraft_rt::Instant as _;
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -43,8 +42,6 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of bodies that are kept for their first call, and the maximum bytes of each.
 const KEPT_BODIES: usize = 4096;
 const KEPT_BYTES: usize = 8 << 10;
-
-pub(super) const NO_NODE: &str = "webhooks cannot be called in this simulation";
 
 /// What the effects on one node share. Both maps only save work.
 pub(crate) struct Functions {
@@ -72,8 +69,8 @@ impl Functions {
     }
 
     /// Waits until there is something to report for a subscription, or until it is deleted.
-    pub(crate) async fn read<W: World>(&self, job: Job<ReadEvents>) -> EffectResult<ReadEvents> {
-        let services = job.services::<W>().ok_or(NO_NODE)?;
+    pub(crate) async fn read(&self, job: Job<ReadEvents>) -> EffectResult<ReadEvents> {
+        let services = job.services();
         loop {
             match self.next_report(services, &job.key).await {
                 Ok(report) => return Ok(pb::Command { command: Some(Command::Report(report)) }),
@@ -82,13 +79,13 @@ impl Functions {
                     tracing::warn!(subscription = job.key, %error, "cannot read the events of a webhook; retrying")
                 }
             }
-            W::sleep(4 * POLL_INTERVAL).await;
+            world::sleep(4 * POLL_INTERVAL).await;
         }
     }
 
-    async fn next_report<W: World>(&self, services: &Services<W>, id: &str) -> Result<Report, LogError> {
+    async fn next_report(&self, services: &Services, id: &str) -> Result<Report, LogError> {
         let log = services.log()?;
-        let began = W::now();
+        let began = Instant::now();
         let mut kept = lock(&self.readers).remove(id);
         while let Some(subscription) = state::subscription(services, id).await? {
             let reader = kept.take().filter(|reader| reader.continues(&subscription.cursors));
@@ -126,19 +123,19 @@ impl Functions {
     }
 
     /// Waits a moment for an event, and returns the calls for up to `room` of those that are there.
-    async fn new_calls<W: World>(
+    async fn new_calls(
         &self,
-        services: &Services<W>,
+        services: &Services,
         subscription: &Subscription,
         reader: &mut EventReader,
         mut room: usize,
     ) -> Result<Vec<GroupReport>, LogError> {
         if room == 0 {
-            W::sleep(POLL_INTERVAL).await;
+            world::sleep(POLL_INTERVAL).await;
             return Ok(Vec::new());
         }
         let mut groups: Vec<GroupReport> = Vec::new();
-        let mut next = W::timeout(POLL_INTERVAL, reader.next()).await.ok().transpose()?;
+        let mut next = world::timeout(POLL_INTERVAL, reader.next()).await.ok().transpose()?;
         while let Some((Cursor { topic, partition, offset, topic_id, .. }, record)) = next {
             let call = Call { topic, partition, offset, time: record.time.0, topic_id, ..Call::default() };
             if let Some(body) = self.body_of(services, subscription, &call, &record)? {
@@ -157,9 +154,9 @@ impl Functions {
     }
 
     /// `None`: the subscription excludes the record.
-    fn body_of<W: World>(
+    fn body_of(
         &self,
-        services: &Services<W>,
+        services: &Services,
         subscription: &Subscription,
         call: &Call,
         record: &Record,
@@ -181,8 +178,8 @@ impl Functions {
     }
 
     /// Makes the first call of a group, as its subscription is now.
-    pub(crate) async fn call<W: World>(&self, job: Job<MakeCall>) -> EffectResult<MakeCall> {
-        let services = job.services::<W>().ok_or(NO_NODE)?;
+    pub(crate) async fn call(&self, job: Job<MakeCall>) -> EffectResult<MakeCall> {
+        let services = job.services();
         let subscription =
             state::subscription(services, &job.key).await?.filter(|found| found.status() == Status::Active);
         let group = state::group(services, &job.data.group).await?;
@@ -208,9 +205,9 @@ impl Functions {
         Ok(pb::Command { command: Some(Command::Tried(tried)) })
     }
 
-    async fn request<W: World>(
+    async fn request(
         &self,
-        services: &Services<W>,
+        services: &Services,
         subscription: &Subscription,
         call: &Call,
     ) -> Result<WebhookRequest, LogError> {
@@ -219,7 +216,7 @@ impl Functions {
         let kept = lock(&self.bodies).remove(&(subscription.id.clone(), id.clone()));
         let body = match kept {
             Some(body) => Some(body),
-            None => match W::timeout(READ_TIMEOUT, read_again(log, call)).await {
+            None => match world::timeout(READ_TIMEOUT, read_again(log, call)).await {
                 Ok(record) => {
                     record?.map(|record| self.body_of(services, subscription, call, &record)).transpose()?.flatten()
                 }
@@ -246,7 +243,7 @@ fn no_call(outcome: Outcome, result: String) -> WebhookResponse {
 
 /// Raises an alert for events that the retention of their topic has deleted before they were read. Returns an entry for
 /// the latest deliveries.
-fn record_missed<W: World>(services: &Services<W>, id: &str, missed: &Range, at: u64) -> Attempt {
+fn record_missed(services: &Services, id: &str, missed: &Range, at: u64) -> Attempt {
     let Range { topic, partition, from, to } = missed;
     let result = format!("{} events of {topic}/{partition} were deleted before they were sent", to - from);
     services.loops().record_missed_events(Webhook::NAME, format!("webhook {id}: {result}"));
@@ -254,12 +251,12 @@ fn record_missed<W: World>(services: &Services<W>, id: &str, missed: &Range, at:
 }
 
 /// The time of the last restore of the cluster before an event with this log time.
-fn restore_before<W: World>(log: &Log<W>, time: u64) -> Option<u64> {
+fn restore_before(log: &Log, time: u64) -> Option<u64> {
     log.restore_times().into_iter().map(|restore| restore.0).rfind(|restore| *restore <= time)
 }
 
 /// The record of a call. `None`: another one has its position.
-async fn read_again<W: World>(log: &Log<W>, call: &Call) -> Result<Option<Record>, LogError> {
+async fn read_again(log: &Log, call: &Call) -> Result<Option<Record>, LogError> {
     if event_reader::successor(log, &call.topic, call.topic_id).is_some() {
         return Ok(None);
     }

@@ -1,6 +1,6 @@
 //! Reads the topics of a subscription: all partitions at once, each in order, from its cursors on.
 use crate::proto::{Cursor, Range, Subscription};
-use corduroy_log::{Log, LogError, PartitionId, Record, Timestamp, Topic, world::World};
+use corduroy_log::{Log, LogError, PartitionId, Record, Timestamp, Topic, world};
 use corduroy_runtime::streams;
 use futures::{
     FutureExt as _, StreamExt as _,
@@ -14,12 +14,12 @@ const MISSING_TOPIC_DELAY: Duration = Duration::from_secs(60);
 
 /// The topic with this name, if it was deleted and created again since it had the id `old`. `None` if `old` is 0, which
 /// means unknown.
-pub(crate) fn successor<W: World>(log: &Log<W>, name: &str, old: u32) -> Option<Topic> {
+pub(crate) fn successor(log: &Log, name: &str, old: u32) -> Option<Topic> {
     log.topic(name).filter(|topic| old != 0 && topic.id != old)
 }
 
 /// The cursors of topics that were deleted and created again. They begin with the first record.
-pub(crate) fn recreated<W: World>(log: &Log<W>, cursors: &[Cursor]) -> Vec<Cursor> {
+pub(crate) fn recreated(log: &Log, cursors: &[Cursor]) -> Vec<Cursor> {
     let first = cursors.iter().filter(|cursor| cursor.partition == 0);
     let topics = first.filter_map(|cursor| successor(log, &cursor.topic, cursor.topic_id));
     let all = |Topic { name, id, partitions, .. }| {
@@ -31,7 +31,7 @@ pub(crate) fn recreated<W: World>(log: &Log<W>, cursors: &[Cursor]) -> Vec<Curso
 
 /// The cursors of a subscription that is older than the last restore of the cluster, unless they were replaced since. The
 /// old cluster may have sent events that were not restored, and new events have their offsets.
-pub(crate) fn restored<W: World>(log: &Log<W>, subscription: &Subscription) -> Vec<Cursor> {
+pub(crate) fn restored(log: &Log, subscription: &Subscription) -> Vec<Cursor> {
     let restored_at = log.restore_times().last().map_or(0, |time| time.0);
     let set_back = |cursor: &Cursor| {
         let topic = log.topic(&cursor.topic).map_or(cursor.topic_id, |topic| topic.id);
@@ -58,7 +58,7 @@ pub(crate) struct EventReader {
 
 impl EventReader {
     /// Starts at the cursors. A topic that was deleted, or that this node does not know yet, does not delay the others.
-    pub(crate) fn new<W: World>(log: &Log<W>, cursors: &[Cursor]) -> Self {
+    pub(crate) fn new(log: &Log, cursors: &[Cursor]) -> Self {
         let follow = |(at, cursor): (usize, &Cursor)| {
             let records = match streams::follow_partition(
                 log,
@@ -69,7 +69,7 @@ impl EventReader {
             ) {
                 Ok(records) => records,
                 Err(error) => stream::once(async move {
-                    W::sleep(MISSING_TOPIC_DELAY).await;
+                    world::sleep(MISSING_TOPIC_DELAY).await;
                     Err(error)
                 })
                 .boxed(),

@@ -26,9 +26,8 @@ pub(crate) use metrics::{consumers, gauges};
 mod tests;
 
 use crate::{config::WebhookConfig, proto::Outcome};
-use corduroy_log::world::RealWorld;
 use corduroy_runtime::{Builder, calls::Services};
-use effects::{Functions, NO_NODE};
+use effects::Functions;
 use futures::future::BoxFuture;
 use std::{
     sync::{Arc, OnceLock},
@@ -68,12 +67,15 @@ pub struct WebhookResponse {
 /// Sends a request and returns its result, in bounded time.
 pub type Transport = Arc<dyn Fn(WebhookRequest) -> BoxFuture<'static, WebhookResponse> + Send + Sync>;
 
+/// The error of an attempt before the background task below has run. Simulations run no such tasks.
+const NOT_STARTED: &str = "this node has not started its webhooks";
+
 /// Adds the functions of the effects to a node.
 pub(crate) fn add(node: Builder, config: WebhookConfig) -> Builder {
     let shared = Arc::new(OnceLock::<Functions>::new());
     let [reads, calls] = [shared.clone(), shared.clone()];
-    node.effect(async move |job| reads.get().ok_or(NO_NODE)?.read::<RealWorld>(job).await)
-        .effect(async move |job| calls.get().ok_or(NO_NODE)?.call::<RealWorld>(job).await)
+    node.effect(async move |job| reads.get().ok_or(NOT_STARTED)?.read(job).await)
+        .effect(async move |job| calls.get().ok_or(NOT_STARTED)?.call(job).await)
         // Create the functions in a task of the node: metrics that are registered there belong to that node.
         .background_task(move |node| {
             shared.get_or_init(|| functions(node.services(), config));

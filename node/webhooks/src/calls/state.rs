@@ -4,7 +4,7 @@ use crate::{
     proto::{Call, Group, Subscription, state::State},
     rules::{MAX_SUBSCRIPTIONS, Webhook, group_prefix},
 };
-use corduroy_log::{LogError, world::World};
+use corduroy_log::LogError;
 use corduroy_runtime::{
     calls::{QueryResult, Services},
     service::Consistency,
@@ -14,9 +14,7 @@ use corduroy_runtime::{
 const PAGE: u32 = 10_000;
 
 /// All subscriptions, including paused ones.
-pub(crate) async fn subscriptions<W: World>(
-    services: &Services<W>,
-) -> Result<QueryResult<Vec<Subscription>>, LogError> {
+pub(crate) async fn subscriptions(services: &Services) -> Result<QueryResult<Vec<Subscription>>, LogError> {
     // Subscription ids sort before groups.
     let found = services.scan::<Webhook>(0, "", "", MAX_SUBSCRIPTIONS as u32, Consistency::Stale).await?;
     let subscriptions = found.value.rows.into_iter().filter_map(|row| match row.state.state {
@@ -27,7 +25,7 @@ pub(crate) async fn subscriptions<W: World>(
 }
 
 /// The subscription with this id, if it exists.
-pub(crate) async fn subscription<W: World>(services: &Services<W>, id: &str) -> Result<Option<Subscription>, LogError> {
+pub(crate) async fn subscription(services: &Services, id: &str) -> Result<Option<Subscription>, LogError> {
     let found = services.get::<Webhook>(id, Consistency::Stale).await?.value;
     Ok(match found.and_then(|state| state.state) {
         Some(State::Subscription(subscription)) => Some(subscription),
@@ -40,12 +38,12 @@ fn as_group(state: Option<crate::proto::State>) -> Group {
 }
 
 /// The group with this key. Without calls if it does not exist.
-pub(crate) async fn group<W: World>(services: &Services<W>, key: &str) -> Result<Group, LogError> {
+pub(crate) async fn group(services: &Services, key: &str) -> Result<Group, LogError> {
     Ok(as_group(services.get::<Webhook>(key, Consistency::Stale).await?.value))
 }
 
 /// The calls in the groups of a subscription.
-pub(crate) async fn pending_calls<W: World>(services: &Services<W>, id: &str) -> Result<Vec<Call>, LogError> {
+pub(crate) async fn pending_calls(services: &Services, id: &str) -> Result<Vec<Call>, LogError> {
     let groups = services.scan::<Webhook>(0, &group_prefix(id), "", PAGE, Consistency::Stale).await?.value;
     Ok(groups.rows.into_iter().flat_map(|row| as_group(Some(row.state)).calls).collect())
 }

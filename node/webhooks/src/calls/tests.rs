@@ -7,7 +7,8 @@ use crate::{
 use corduroy_log::{
     NewRecord, NewTopic,
     backup::RestoreSource,
-    testing::{Sim as World, SimCluster, SimTasks, rounds},
+    testing::{Sim as World, SimCluster, rounds},
+    world::Tasks,
 };
 use corduroy_runtime::{
     calls::CommandError,
@@ -64,7 +65,7 @@ impl Receiver {
             let receiver = receiver.clone();
             Box::pin(async move {
                 assert_ne!(request.url, BROKEN, "planted panic");
-                <SimTasks as AsyncRuntime>::sleep(receiver.pace).await;
+                <Tasks as AsyncRuntime>::sleep(receiver.pace).await;
                 receiver.calls.lock().expect("no panic while locked").push((request.id, receiver.world.elapsed()));
                 receiver.traces.lock().expect("no panic while locked").extend(request.traceparent);
                 let well = receiver.well.load(Ordering::Relaxed);

@@ -1,5 +1,5 @@
 //! A load of customers who place and check out orders.
-use corduroy_log::testing::SimTasks;
+use corduroy_log::world::{self, Tasks};
 use corduroy_runtime::testing::SimServices;
 use corduroy_shop::order::rules::Order;
 use corduroy_shop_proto::order;
@@ -25,12 +25,12 @@ pub struct Customers {
     placed: Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>,
 }
 
-type Task = <SimTasks as openraft_rt::AsyncRuntime>::JoinHandle<()>;
+type Task = <Tasks as openraft_rt::AsyncRuntime>::JoinHandle<()>;
 
 impl Customers {
     /// Starts four tasks that order one after the other.
     pub fn start(&self, shop: &SimServices) -> Vec<Task> {
-        (0..4).map(|number| SimTasks::spawn(self.clone().place_orders(shop.clone(), number))).collect()
+        (0..4).map(|number| world::spawn(self.clone().place_orders(shop.clone(), number))).collect()
     }
 
     /// Stops the tasks after their current order.

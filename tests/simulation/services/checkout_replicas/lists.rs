@@ -1,6 +1,6 @@
 //! Checks lists of orders, which nodes read from views.
 use super::customers::Customers;
-use corduroy_log::testing::{SimWorld, ViewDamage};
+use corduroy_log::testing::ViewDamage;
 use corduroy_runtime::{
     calls::Services,
     service::{Consistency, IndexKey},
@@ -18,7 +18,7 @@ use std::{
 /// answer.
 async fn find(shop: &SimServices, node: u64, by: &IndexKey, consistency: Consistency) -> Option<Vec<String>> {
     let by = by.clone();
-    let found = shop.on(node, async move |services: Services<SimWorld>| {
+    let found = shop.on(node, async move |services: Services| {
         let mut all = Vec::new();
         for partition in 0..services.partitions("order")? {
             let mut after = String::new();

@@ -6,7 +6,7 @@ use super::{
 };
 use corduroy_log::{
     PartitionId,
-    testing::{DiskCall, DiskError, SimWorld},
+    testing::{DiskCall, DiskError},
     wal::Wal,
 };
 use futures::FutureExt as _;
@@ -79,7 +79,7 @@ impl<T: FnMut(&str)> Run<T> {
         Ok(())
     }
 
-    pub(super) fn summarize(&self, wal: &Wal<SimWorld>) -> WalSummary {
+    pub(super) fn summarize(&self, wal: &Wal) -> WalSummary {
         let summary = |id: PartitionId| {
             let log = wal.partition(id);
             let (vote, last_before_reset, purged) = (log.vote(), log.last_before_reset(), log.purged());

@@ -36,7 +36,7 @@ use super::{
 };
 use corduroy_log::{
     ClusterId, PartitionId,
-    testing::{DiskCall, DiskError, DiskImage, PlantedBug, Sim, SimConfig, SimWorld},
+    testing::{DiskCall, DiskError, DiskImage, PlantedBug, Sim, SimConfig},
     wal::{PartitionLog, SupplyOptions, Wal, WalOptions},
     world::panic_message,
 };
@@ -107,7 +107,7 @@ struct Run<T> {
     report: T,
     tally: Tally,
     model: Model,
-    wal: Option<Wal<SimWorld>>,
+    wal: Option<Wal>,
     waiting: VecDeque<Call>,
     /// Whether a call was answered with an error.
     failed: bool,
@@ -222,7 +222,7 @@ impl<T: FnMut(&str)> Run<T> {
         usize::from(partition) % self.ids.len()
     }
 
-    fn log(&self, at: usize) -> PartitionLog<SimWorld> {
+    fn log(&self, at: usize) -> PartitionLog {
         self.wal.as_ref().expect("a node that is alive has a log").partition(self.ids[at])
     }
 

@@ -11,19 +11,20 @@ use super::{
 };
 use corduroy_log::{
     Halt, OpenError,
-    testing::{DiskImage, SimDisk, SimWorld},
+    testing::DiskImage,
     wal::{Identity, Wal, WalOptions},
+    world::Disk,
 };
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 /// Opens a data directory as a node does: identity, WAL, then the `joined` flag. The lock may be dropped because no
 /// other process opens the directory. Returns the identity as found on disk.
-fn open(disk: &SimDisk, options: WalOptions, fresh: [u8; 16]) -> Result<(Identity, Wal<SimWorld>), OpenError> {
+fn open(disk: &Arc<dyn Disk>, options: WalOptions, fresh: [u8; 16]) -> Result<(Identity, Wal), OpenError> {
     let dir = options.dir.clone();
-    let (identity, _lock) = Identity::open(disk, &dir, options.cluster, options.node, fresh)?;
+    let (identity, _lock) = Identity::open(disk.as_ref(), &dir, options.cluster, options.node, fresh)?;
     let wal = Wal::open(disk, options)?;
     let mut joined = identity;
-    let noted = joined.set_joined(disk, &dir);
+    let noted = joined.set_joined(disk.as_ref(), &dir);
     noted.map_err(|error| OpenError::Halt(Halt::DiskFailed(error.to_string())))?;
     Ok((identity, wal))
 }
@@ -169,7 +170,7 @@ impl<T: FnMut(&str)> Run<T> {
     }
 
     /// Checks that a recovery found every acknowledged call, and a prefix of the others.
-    fn check_recovery(&mut self, wal: Wal<SimWorld>, before: &DiskImage, closed: bool) -> Result<(), Stop> {
+    fn check_recovery(&mut self, wal: Wal, before: &DiskImage, closed: bool) -> Result<(), Stop> {
         let found = self.summarize(&wal);
         let closed = closed && self.log_damage.is_none();
         let mut lowest = self.model.floors();

@@ -25,15 +25,15 @@ pub(crate) struct ReceivedSnapshot {
 
 /// The chunks of a snapshot so far. The state is in memory, and the table and the archive in temporary files.
 #[derive(Debug)]
-pub(super) struct Transfer<F> {
+pub(super) struct Transfer {
     /// The next chunk, without its data.
     expected: pb::SnapshotChunk,
     state: Vec<u8>,
-    table: Option<F>,
-    archive: Option<F>,
+    table: Option<Box<dyn DiskFile>>,
+    archive: Option<Box<dyn DiskFile>>,
 }
 
-impl<F> Transfer<F> {
+impl Transfer {
     /// Index of the last entry of the snapshot.
     fn index(&self) -> u64 {
         self.expected.last.as_ref().map_or(0, |last| last.index)
@@ -44,8 +44,8 @@ fn invalid(what: impl ToString) -> WriteError {
     WriteError::Refused(io::Error::new(io::ErrorKind::InvalidData, what.to_string()))
 }
 
-impl<D: Disk> Store<D> {
-    fn transfers(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Transfer<D::File>>> {
+impl Store {
+    fn transfers(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Transfer>> {
         self.transfers.lock().expect("no panic while it is locked")
     }
 
@@ -84,12 +84,7 @@ impl<D: Disk> Store<D> {
         received
     }
 
-    fn add(
-        &self,
-        partition: PartitionId,
-        mut transfer: Transfer<D::File>,
-        data: &[u8],
-    ) -> Result<Transfer<D::File>, WriteError> {
+    fn add(&self, partition: PartitionId, mut transfer: Transfer, data: &[u8]) -> Result<Transfer, WriteError> {
         let pb::SnapshotChunk { offset, state_bytes, table_bytes, archive_bytes, .. } = transfer.expected;
         let len = data.len() as u64;
         let position_in = |first: u64, bytes: u64| offset.checked_sub(first).filter(|at| at + len <= bytes);
@@ -109,7 +104,13 @@ impl<D: Disk> Store<D> {
     }
 
     /// Writes to a temporary file, which the first chunk creates.
-    fn write_chunk(&self, file: Option<D::File>, side: &Path, at: u64, data: &[u8]) -> Result<D::File, WriteError> {
+    fn write_chunk(
+        &self,
+        file: Option<Box<dyn DiskFile>>,
+        side: &Path,
+        at: u64,
+        data: &[u8],
+    ) -> Result<Box<dyn DiskFile>, WriteError> {
         let file = file.map_or_else(|| self.create_unfinished(side), Ok)?;
         file.write_all_at(at, &[data]).map_err(WriteError::of_unfinished)?;
         Ok(file)
@@ -120,7 +121,7 @@ impl<D: Disk> Store<D> {
         &self,
         partition: PartitionId,
         applied: &AppliedState,
-        transfer: Transfer<D::File>,
+        transfer: Transfer,
     ) -> Result<ReceivedSnapshot, WriteError> {
         let index = transfer.index();
         let refused = |error: SnapshotError| {
@@ -139,7 +140,7 @@ impl<D: Disk> Store<D> {
             )));
         }
 
-        let adopt = |file: D::File, side: &Path, path: PathBuf| {
+        let adopt = |file: Box<dyn DiskFile>, side: &Path, path: PathBuf| {
             let header = table::header(&self.owner, partition, index);
             file.write_all_at(0, &[&header]).and_then(|()| file.sync_all()).map_err(WriteError::of_unfinished)?;
             self.rename(side, &path)

@@ -30,7 +30,7 @@ use std::{fmt, io, sync::Arc};
 pub struct Table(Arc<TableInner>);
 
 struct TableInner {
-    file: Box<dyn ReadAt>,
+    file: Box<dyn DiskFile>,
     index: BlockIndex,
     reference: TableRef,
     failed: OnFailure,
@@ -38,16 +38,6 @@ struct TableInner {
 
 /// Called when a block of a table cannot be read, with its number.
 pub(super) type OnFailure = Box<dyn Fn(usize, Halt) + Send + Sync>;
-
-trait ReadAt: Send + Sync {
-    fn read_exact_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
-}
-
-impl<F: DiskFile> ReadAt for F {
-    fn read_exact_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        DiskFile::read_exact_at(self, offset, buffer)
-    }
-}
 
 /// Why a table cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -73,8 +63,8 @@ impl PartialEq for Table {
 
 impl Table {
     /// Opens the table of the checkpoint that ends with entry `index`. Blocks are verified when they are read.
-    pub(super) fn open<F: DiskFile>(
-        file: F,
+    pub(super) fn open(
+        file: Box<dyn DiskFile>,
         owner: &Owner,
         partition: PartitionId,
         index: u64,
@@ -95,7 +85,7 @@ impl Table {
         let blocks = BlockIndex::decode(encoded.into(), &footer)?;
         let hash = Bytes::copy_from_slice(&footer.hash.to_le_bytes());
         let reference = TableRef { index, rows: footer.rows, bytes: len, hash };
-        Ok(Table(Arc::new(TableInner { file: Box::new(file), index: blocks, reference, failed })))
+        Ok(Table(Arc::new(TableInner { file, index: blocks, reference, failed })))
     }
 
     /// The reference with which a checkpoint names this table.
@@ -205,11 +195,11 @@ impl Table {
 
 /// Writes a table with these rows into a new file, with placeholder ids, and opens it.
 #[cfg(any(test, feature = "testing"))]
-pub(crate) fn table_of<F: DiskFile>(file: F, rows: impl Iterator<Item = (Bytes, Bytes)>) -> io::Result<Table> {
+pub(crate) fn table_of(file: Box<dyn DiskFile>, rows: impl Iterator<Item = (Bytes, Bytes)>) -> io::Result<Table> {
     let cluster = crate::id::ClusterId([0; 16]);
     let partition = PartitionId::new(1, 0);
     let owner = Owner { cluster, node: 1, incarnation: [0; 16] };
-    write(&file, &owner, partition, 1, rows)?;
+    write(&*file, &owner, partition, 1, rows)?;
     Table::open(file, &owner, partition, 1, Box::new(|_, _| ())).map_err(io::Error::other)
 }
 

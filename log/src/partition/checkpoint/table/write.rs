@@ -12,8 +12,8 @@ use xxhash_rust::xxh3::xxh3_128;
 const PIECE: usize = 1 << 20;
 
 /// Writes rows, which must be in ascending order of keys, to an empty file. Does not sync it.
-pub(in super::super) fn write<F: DiskFile>(
-    file: &F,
+pub(in super::super) fn write(
+    file: &dyn DiskFile,
     owner: &Owner,
     partition: PartitionId,
     index: u64,

@@ -1,10 +1,11 @@
 //! Damage that the recovery of the WAL does not read, so that it is found when a partition opens.
 use super::{node::*, *};
-use crate::Log;
 use crate::wal::frame::{ALIGN, HEADER_LEN, Header};
+use crate::{Log, world::Disk};
+use std::sync::Arc;
 
 /// The segment and the offset in it at which the frame of an entry begins.
-fn frame(disk: &SimDisk, partition: PartitionId, index: u64) -> (PathBuf, u64) {
+fn frame(disk: &Arc<dyn Disk>, partition: PartitionId, index: u64) -> (PathBuf, u64) {
     let dir = Path::new("/data/wal");
     for name in disk.list(dir).expect("is there").into_iter().filter(|name| name.ends_with(".seg")) {
         let file = disk.open_read(&dir.join(&name)).expect("is there");

@@ -20,7 +20,7 @@ fn of_a_leader(end: u64) -> (Meta, Bytes, pb::PartitionSnapshot) {
 }
 
 /// A follower that has 60 entries and a checkpoint, and installs a snapshot of 150 entries.
-async fn follow(disk: SimDisk, meta: Meta, data: Bytes) -> io::Result<()> {
+async fn follow(disk: Arc<dyn Disk>, meta: Meta, data: Bytes) -> io::Result<()> {
     let mut replica = Replica::open(disk).await.map_err(|error| io::Error::other(format!("{error:?}")))?;
     replica.feed(entries(0..40)).await?;
     replica.checkpoint().await?;

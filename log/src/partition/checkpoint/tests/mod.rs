@@ -7,9 +7,9 @@ use crate::{
     limits::Limits,
     partition::fold::{Fold, FoldOptions},
     raft::{LogStore, StateMachine},
-    testing::{Sim, SimDisk, SimWorld},
+    testing::Sim,
     wal::{EntryKind, Wal, WalEntry, WalOptions},
-    world::{Disk as _, DiskFile as _},
+    world::{Disk, DiskFile as _},
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -18,7 +18,7 @@ use corduroy_proto::{
 };
 use openraft::storage::RaftStateMachine as _;
 use prost::Message as _;
-use std::{future::Future, ops::Range, path::PathBuf, time::Duration};
+use std::{future::Future, ops::Range, path::PathBuf, sync::Arc, time::Duration};
 
 mod corruption;
 mod install;
@@ -31,12 +31,12 @@ const OWNER: Owner = Owner { cluster: CLUSTER, node: 1, incarnation: [4; 16] };
 const DIR: &str = "/data";
 
 struct Replica {
-    wal: Wal<SimWorld>,
-    log: PartitionLog<SimWorld>,
+    wal: Wal,
+    log: PartitionLog,
     map: Arc<ClusterMap>,
     applied: Arc<AppliedState>,
-    checkpoints: Checkpoints<SimWorld>,
-    machine: StateMachine<SimWorld>,
+    checkpoints: Checkpoints,
+    machine: StateMachine,
     /// Last entry in the checkpoint from which it was restored.
     restored: Option<LogId>,
     replayed: u64,
@@ -44,7 +44,7 @@ struct Replica {
 
 impl Replica {
     /// Opens the replica on the disk of node 1.
-    async fn open(disk: SimDisk) -> Result<Replica, RestoreError> {
+    async fn open(disk: Arc<dyn Disk>) -> Result<Replica, RestoreError> {
         let options = WalOptions {
             dir: DIR.into(),
             cluster: CLUSTER,
@@ -57,12 +57,12 @@ impl Replica {
             index_cache_bytes: 1 << 10,
         };
         let opening = |error: OpenError| RestoreError::Io(io::Error::other(format!("{error}")));
-        let wal = Wal::<SimWorld>::open(&disk, options).map_err(opening)?;
+        let wal = Wal::open(&disk, options).map_err(opening)?;
         let checkpoints = Checkpoints::open(disk, Path::new(DIR), OWNER).map_err(opening)?;
         // The partition of the cluster map, because it has a machine.
         let log = wal.partition(PartitionId::CLUSTER);
         let map = Arc::new(ClusterMap::default());
-        let applied = Arc::new(AppliedState::new(FoldOptions::default(), Some(map.machine::<SimWorld>())));
+        let applied = Arc::new(AppliedState::new(FoldOptions::default(), Some(map.machine())));
         let restored = checkpoints.restore(&log, &applied)?;
         let store = LogStore::new(log.clone(), crate::raft::CommitClock::new(1, Arc::default()));
         let machine = StateMachine::new(applied.clone(), store, checkpoints.clone());
@@ -143,19 +143,19 @@ fn path(index: u64) -> PathBuf {
 }
 
 /// Reads a checkpoint from the disk.
-fn read(disk: &SimDisk, index: u64) -> pb::PartitionSnapshot {
+fn read(disk: &Arc<dyn Disk>, index: u64) -> pb::PartitionSnapshot {
     let store = Store::open(disk.clone(), Path::new(DIR), OWNER, drop).expect("opens");
     store.read(PartitionId::CLUSTER, index).expect("is intact")
 }
 
 /// Writes an intact checkpoint to the disk, as `owner` would.
-fn put(disk: &SimDisk, owner: &Owner, index: u64, snapshot: &pb::PartitionSnapshot) {
+fn put(disk: &Arc<dyn Disk>, owner: &Owner, index: u64, snapshot: &pb::PartitionSnapshot) {
     let body = snapshot.encode_to_vec();
     let file = [file::encode_header(owner, PartitionId::CLUSTER, &body), body].concat();
     put_bytes(disk, index, &file);
 }
 
-fn put_bytes(disk: &SimDisk, index: u64, bytes: &[u8]) {
+fn put_bytes(disk: &Arc<dyn Disk>, index: u64, bytes: &[u8]) {
     if disk.exists(&path(index)).expect("the disk works") {
         disk.remove_file(&path(index)).expect("is removed");
     }
@@ -166,12 +166,12 @@ fn put_bytes(disk: &SimDisk, index: u64, bytes: &[u8]) {
 }
 
 /// The file names in the folder of checkpoints.
-fn names(disk: &SimDisk) -> Vec<String> {
+fn names(disk: &Arc<dyn Disk>) -> Vec<String> {
     disk.list(Path::new("/data/checkpoints")).expect("is there")
 }
 
 /// Flips a bit of a file, and syncs it.
-async fn flip(disk: &SimDisk, path: &Path, at: u64) {
+async fn flip(disk: &Arc<dyn Disk>, path: &Path, at: u64) {
     let file = disk.open(path).expect("is there");
     let mut byte = [0];
     file.read_exact_at(at, &mut byte).expect("is long enough");

@@ -71,7 +71,7 @@ fn newer_snapshots() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// Runs a script on node 1, which must halt.
-fn assert_halts<F: Future<Output = ()> + Send + 'static>(what: &str, script: impl FnOnce(SimDisk) -> F) {
+fn assert_halts<F: Future<Output = ()> + Send + 'static>(what: &str, script: impl FnOnce(Arc<dyn Disk>) -> F) {
     let sim = Sim::seed(2);
     let script = script(sim.env(1).disk);
     sim.run(async { sim.spawn_on(1, script).await.ok() });
@@ -85,7 +85,7 @@ fn entry_of_a_newer_build_halts_the_node() {
         let prev = Some(pb::LogId { term: 1, index: 9 });
         let append =
             pb::AppendBatch { prev, entries: vec![raft::wal_entry_to_wire(entry.clone())], ..Default::default() };
-        let is_accepted = raft::to_append_request::<SimWorld>(append).is_ok();
+        let is_accepted = raft::to_append_request(append).is_ok();
         assert_eq!(is_accepted, what.contains("cluster event") || what.contains("topic"), "{what}");
         assert_halts(what, async move |disk| {
             let mut replica = Replica::open(disk).await.unwrap();

@@ -26,7 +26,7 @@ fn checkpoints_every(seconds: u64) -> Config {
 }
 
 /// Runs a script on a new node with that configuration.
-fn with_checkpoints_every<F>(seconds: u64, script: impl FnOnce(Sim, SimDisk, Log<SimWorld>) -> F + Send + 'static)
+fn with_checkpoints_every<F>(seconds: u64, script: impl FnOnce(Sim, Arc<dyn Disk>, Log) -> F + Send + 'static)
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -43,9 +43,9 @@ where
     });
 }
 
-pub(super) async fn open(sim: &Sim, env: Env<SimWorld>, config: Config) -> Log<SimWorld> {
+pub(super) async fn open(sim: &Sim, env: Env, config: Config) -> Log {
     let log = Log::open(config, env).await.expect("opens");
-    let ready = |log: &Log<SimWorld>| {
+    let ready = |log: &Log| {
         log.readiness().iter().all(|check| check.ok) && (log.topics().is_empty() || log.partition(TOPIC, 0).is_ok())
     };
     while !ready(&log) {
@@ -60,7 +60,7 @@ pub(super) async fn open(sim: &Sim, env: Env<SimWorld>, config: Config) -> Log<S
     log
 }
 
-pub(super) async fn append(log: &Log<SimWorld>, values: Range<u64>) {
+pub(super) async fn append(log: &Log, values: Range<u64>) {
     let partition = log.partition(TOPIC, 0).unwrap();
     for value in values {
         partition.append(vec![NewRecord::new(format!("{value:0400}"))]).await.unwrap();
@@ -68,7 +68,7 @@ pub(super) async fn append(log: &Log<SimWorld>, values: Range<u64>) {
 }
 
 /// The values of all records, read from the last to the first, so that each read has to seek.
-async fn values(log: &Log<SimWorld>) -> Vec<u64> {
+async fn values(log: &Log) -> Vec<u64> {
     let partition = log.partition(TOPIC, 0).unwrap();
     let mut values = Vec::new();
     for offset in (0..partition.applied_offset()).rev() {
@@ -81,7 +81,7 @@ async fn values(log: &Log<SimWorld>) -> Vec<u64> {
 }
 
 /// Number of entries that each partition had to apply when it opened.
-fn replayed(log: &Log<SimWorld>) -> Vec<u64> {
+fn replayed(log: &Log) -> Vec<u64> {
     log.partitions().iter().map(|partition| partition.replayed()).collect()
 }
 

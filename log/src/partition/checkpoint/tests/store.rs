@@ -1,8 +1,5 @@
 use super::*;
-use crate::{
-    id::ClusterId,
-    testing::{Sim, SimDisk},
-};
+use crate::{id::ClusterId, testing::Sim};
 use std::sync::Arc;
 
 const OWNER: Owner = Owner { cluster: ClusterId([3; 16]), node: 1, incarnation: [4; 16] };
@@ -21,15 +18,15 @@ fn name(partition: PartitionId, index: u64) -> String {
     FileName { kind: FileKind::Checkpoint, partition, index }.to_string()
 }
 
-fn open(disk: SimDisk) -> Store<SimDisk> {
+fn open(disk: Arc<dyn Disk>) -> Store {
     Store::open(disk, Path::new("/data"), OWNER, drop).expect("opens")
 }
 
-fn names(disk: &SimDisk) -> Vec<String> {
+fn names(disk: &Arc<dyn Disk>) -> Vec<String> {
     disk.list(Path::new("/data/checkpoints")).expect("is there")
 }
 
-fn on_disk<T>(script: impl FnOnce(Sim, SimDisk) -> T) -> T {
+fn on_disk<T>(script: impl FnOnce(Sim, Arc<dyn Disk>) -> T) -> T {
     let sim = Sim::seed(1);
     sim.run(async { script(sim.clone(), sim.env(1).disk) })
 }
@@ -162,7 +159,7 @@ fn other_write_errors_are_disk_failures() {
 }
 
 /// Writes three checkpoints, and stores the index of each one that is complete in `returned`.
-fn script(disk: SimDisk, returned: &Mutex<u64>) -> Result<(), WriteError> {
+fn script(disk: Arc<dyn Disk>, returned: &Mutex<u64>) -> Result<(), WriteError> {
     let store = Store::open(disk, Path::new("/data"), OWNER, drop)
         .map_err(|_| WriteError::Disk(io::ErrorKind::Other.into()))?;
     for index in [3, 5, 9] {

@@ -2,14 +2,17 @@
 use super::{super::store::Store, format::BLOCK, *};
 use crate::{
     id::ClusterId,
-    testing::{Sim, SimDisk, rounds},
-    world::Disk as _,
+    testing::{Sim, rounds},
+    world::Disk,
 };
 use proptest::prelude::*;
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 const OWNER: Owner = Owner { cluster: ClusterId([3; 16]), node: 1, incarnation: [4; 16] };
@@ -22,7 +25,7 @@ fn rows(model: &Model) -> impl Iterator<Item = (Bytes, Bytes)> {
     model.clone().into_iter().map(|(key, value)| (key.into(), value.into()))
 }
 
-fn on_disk<T>(script: impl FnOnce(SimDisk) -> T) -> T {
+fn on_disk<T>(script: impl FnOnce(Arc<dyn Disk>) -> T) -> T {
     let sim = Sim::seed(1);
     sim.run(async {
         let disk = sim.env(1).disk;
@@ -31,12 +34,12 @@ fn on_disk<T>(script: impl FnOnce(SimDisk) -> T) -> T {
     })
 }
 
-fn write_to(disk: &SimDisk, model: &Model) {
+fn write_to(disk: &Arc<dyn Disk>, model: &Model) {
     let file = disk.create_new(Path::new(PATH)).unwrap();
-    write(&file, &OWNER, P, 7, rows(model)).unwrap();
+    write(&*file, &OWNER, P, 7, rows(model)).unwrap();
 }
 
-fn open(disk: &SimDisk, failures: &Arc<AtomicU64>) -> Result<Table, OpenError> {
+fn open(disk: &Arc<dyn Disk>, failures: &Arc<AtomicU64>) -> Result<Table, OpenError> {
     let failures = failures.clone();
     let failed = Box::new(move |_, _| {
         failures.fetch_add(1, Ordering::Relaxed);
@@ -92,7 +95,7 @@ fn damaged_table_never_returns_wrong_rows() {
         for at in (0..len).step_by(step as usize).chain(len - 120..len) {
             let file = disk.open(Path::new(PATH)).unwrap();
             let mut byte = [0];
-            DiskFile::read_exact_at(&file, at, &mut byte).unwrap();
+            DiskFile::read_exact_at(&*file, at, &mut byte).unwrap();
             file.write_all_at(at, &[&[byte[0] ^ 0x21]]).unwrap();
             let before = failures.load(Ordering::Relaxed);
             match open(&disk, &failures) {
@@ -152,7 +155,7 @@ fn rows_not_in_ascending_order_are_refused() {
         for keys in [[b"b", b"a"], [b"a", b"a"]] {
             let file = disk.create_new(Path::new(PATH)).unwrap();
             let rows = keys.into_iter().map(|key| (Bytes::from_static(key), Bytes::new()));
-            assert_eq!(write(&file, &OWNER, P, 7, rows).unwrap_err().kind(), io::ErrorKind::InvalidInput);
+            assert_eq!(write(&*file, &OWNER, P, 7, rows).unwrap_err().kind(), io::ErrorKind::InvalidInput);
             disk.remove_file(Path::new(PATH)).unwrap();
         }
     });

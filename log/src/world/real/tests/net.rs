@@ -16,10 +16,10 @@ use tokio::{
     time::timeout,
 };
 
-static NET: RealNet = RealNet { tls: None, audit: ConnectionAudit(None) };
+static NET: RealNet = RealNet { tls: None };
 
 async fn pair(address: &str) -> (mpsc::Receiver<Connection>, Connection, Connection) {
-    let mut listener = NET.listen(address).await.unwrap();
+    let mut listener = NET.listen(address, ConnectionAudit::default()).await.unwrap();
     let caller = NET.connect(2, address, Purpose::Consensus).await.unwrap();
     let callee = listener.recv().await.unwrap();
     (listener, caller, callee)
@@ -45,7 +45,7 @@ async fn dropped_listener_frees_port_and_keeps_connections() {
     drop(listener);
     let again = within(async {
         loop {
-            match NET.listen(&address).await {
+            match NET.listen(&address, ConnectionAudit::default()).await {
                 Ok(listener) => break listener,
                 Err(error) => assert_eq!(error.kind(), io::ErrorKind::AddrInUse),
             }
@@ -74,7 +74,7 @@ async fn listener_that_does_not_respond_is_unreachable() {
 #[tokio::test]
 async fn garbage_on_port_does_not_disturb_listener() {
     let address = free_address("127.0.0.1");
-    let mut listener = NET.listen(&address).await.unwrap();
+    let mut listener = NET.listen(&address, ConnectionAudit::default()).await.unwrap();
     let mut stranger = tokio::net::TcpStream::connect(&address).await.unwrap();
     stranger.write_all(&[0xff; 4096]).await.unwrap();
     let _caller = NET.connect(2, &address, Purpose::Bulk).await.unwrap();
@@ -84,7 +84,7 @@ async fn garbage_on_port_does_not_disturb_listener() {
 #[tokio::test]
 async fn silent_node_gets_keepalives_and_is_disconnected() {
     let address = free_address("127.0.0.1");
-    let mut listener = NET.listen(&address).await.unwrap();
+    let mut listener = NET.listen(&address, ConnectionAudit::default()).await.unwrap();
     let mut silent = tokio::net::TcpStream::connect(&address).await.unwrap();
     silent.write_all(b"corduroy").await.unwrap();
     let mut connection = within(listener.recv()).await.unwrap();
@@ -98,7 +98,7 @@ async fn silent_node_gets_keepalives_and_is_disconnected() {
 #[tokio::test]
 async fn caller_that_is_no_node_is_disconnected() {
     let address = free_address("127.0.0.1");
-    let _listener = NET.listen(&address).await.unwrap();
+    let _listener = NET.listen(&address, ConnectionAudit::default()).await.unwrap();
     let mut client = tokio::net::TcpStream::connect(&address).await.unwrap();
     client.write_all(HTTP2_PREFACE).await.unwrap();
     let closed = timeout(Duration::from_secs(60), client.read_to_end(&mut Vec::new())).await;

@@ -1,6 +1,6 @@
 use crate::{
     halt::Halt,
-    world::{Tasks, real::RealTasks},
+    world::{self, Tasks},
 };
 use openraft_rt::{AsyncRuntime, testing::Suite};
 use std::time::Duration;
@@ -11,14 +11,14 @@ const HALT: &str = "CORDUROY_TEST_HALT";
 
 #[test]
 fn runtime_passes_openraft_suite() {
-    Suite::<RealTasks>::test_all();
+    Suite::<Tasks>::test_all();
 }
 
 #[tokio::test]
 async fn dedicated_task_has_own_thread_and_callers_timers() {
     let (sender, receiver) = oneshot::channel();
-    RealTasks::spawn_dedicated("wal-test", async move {
-        RealTasks::sleep(Duration::from_millis(1)).await;
+    world::spawn_dedicated("wal-test", async move {
+        world::sleep(Duration::from_millis(1)).await;
         let _ = sender.send(std::thread::current().name().map(str::to_owned));
     });
     assert_eq!(receiver.await.unwrap().as_deref(), Some("wal-test"));
@@ -28,7 +28,7 @@ async fn dedicated_task_has_own_thread_and_callers_timers() {
 fn halting_process_prints_reason_and_exits_with_its_code() {
     // The test runs itself again, as the process that halts.
     if std::env::var_os(HALT).is_some() {
-        RealTasks::halt(Halt::DiskFailed("write: EIO".to_owned()));
+        world::halt(Halt::DiskFailed("write: EIO".to_owned()));
     }
 
     let child = std::process::Command::new(std::env::current_exe().unwrap())

@@ -2,6 +2,7 @@
 use super::{free_address, within};
 use crate::{
     id::NodeId,
+    refusals::ConnectionAudit,
     world::{
         Net as _, NetError, Purpose,
         conformance::{self, packet},
@@ -26,7 +27,7 @@ fn tls(key: &ClusterKey, node: NodeId) -> NodeTls {
 }
 
 fn net(key: &ClusterKey, node: NodeId) -> RealNet {
-    RealNet { tls: Some(tls(key, node)), ..RealNet::default() }
+    RealNet { tls: Some(tls(key, node)) }
 }
 
 /// The encrypted streams of two nodes, and what the second one knows about the first.
@@ -47,7 +48,7 @@ async fn world_contract_holds_with_tls() {
 async fn large_packet_arrives_with_tls() {
     let key = ClusterKey::generate(CLUSTER);
     let address = free_address("127.0.0.1");
-    let mut listener = net(&key, 2).listen(&address).await.unwrap();
+    let mut listener = net(&key, 2).listen(&address, ConnectionAudit::default()).await.unwrap();
     let caller = net(&key, 1).connect(2, &address, Purpose::Bulk).await.unwrap();
     let mut callee = within(listener.recv()).await.unwrap();
     let large = packet(&"x".repeat(12 << 20));
@@ -60,7 +61,7 @@ async fn strangers_get_nothing_and_the_listener_goes_on() {
     let old_key = ClusterKey::generate(CLUSTER);
     let address = free_address("127.0.0.1");
     let key = old_key.rotated().unwrap().finished().unwrap();
-    let mut listener = net(&key, 2).listen(&address).await.unwrap();
+    let mut listener = net(&key, 2).listen(&address, ConnectionAudit::default()).await.unwrap();
     let strangers = [
         (net(&ClusterKey::generate(CLUSTER), 1), 2, "copy the same cluster key to both"),
         // This node trusts the other one, which refuses it.
@@ -96,7 +97,7 @@ async fn strangers_get_nothing_and_the_listener_goes_on() {
 async fn slow_handshake_delays_no_other_node() {
     let key = ClusterKey::generate(CLUSTER);
     let address = free_address("127.0.0.1");
-    let _listener = net(&key, 2).listen(&address).await.unwrap();
+    let _listener = net(&key, 2).listen(&address, ConnectionAudit::default()).await.unwrap();
     let _silent = TcpStream::connect(&address).await.unwrap();
     net(&key, 1).connect(2, &address, Purpose::Consensus).await.unwrap();
 }

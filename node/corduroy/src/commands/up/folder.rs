@@ -10,7 +10,7 @@ use crate::exit::Failure;
 use corduroy_log::{
     Env, OpenError,
     wal::{Identity, lock_offline},
-    world::{Disk as _, real::RealLock},
+    world::{Disk as _, DiskLock},
 };
 use corduroy_tls::{Addresses, ClusterKey};
 use figment::{
@@ -173,7 +173,7 @@ pub(super) fn left_of(dir: &Path, id: u64) -> PathBuf {
 
 /// The identity of the node that uses a data directory. `None`: there is none yet, or it cannot be read.
 pub(super) fn identity_of(dir: &Path, id: u64) -> Option<Identity> {
-    Identity::read(&Env::real().disk, &data_of(dir, id)).ok()
+    Identity::read(&*Env::real().disk, &data_of(dir, id)).ok()
 }
 
 /// The numbers N of the files `node-N...` of one kind, such as [`config_of`].
@@ -190,7 +190,7 @@ fn number_of(path: &Path) -> Option<u64> {
 
 /// Locks a directory against any other `corduroy up`. Creates the directory if needed. Fails if other users can change
 /// it.
-pub(super) fn lock(dir: &Path) -> Result<RealLock, Failure> {
+pub(super) fn lock(dir: &Path) -> Result<Box<dyn DiskLock>, Failure> {
     let disk = Env::real().disk;
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::WouldBlock => in_use(dir),
@@ -231,12 +231,12 @@ fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
 
 /// Locks the data directories of all nodes, so that none can start until the locks are dropped. Fails if a node runs:
 /// it may have been started by hand.
-pub(super) fn lock_nodes(dir: &Path) -> Result<Vec<Option<RealLock>>, Failure> {
+pub(super) fn lock_nodes(dir: &Path) -> Result<Vec<Option<Box<dyn DiskLock>>>, Failure> {
     let disk = Env::real().disk;
     let entries =
         own_entries(dir).map_err(|error| Failure::start(format!("cannot read {}: {error}", dir.display())))?;
     let lock = |data: &PathBuf| {
-        lock_offline(&disk, data).map_err(|error| match error {
+        lock_offline(&*disk, data).map_err(|error| match error {
             OpenError::Locked(dir) => in_use(&dir),
             error => error.into(),
         })

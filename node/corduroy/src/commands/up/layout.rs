@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{exit::Failure, http_client::HttpClient, output::confirm};
 use corduroy_client::{Admin, Credentials};
-use corduroy_log::world::real::{RealLock, reserve_ports};
+use corduroy_log::world::{DiskLock, real::reserve_ports};
 use corduroy_runtime::program;
 use corduroy_tls::{Addresses, ClusterKey};
 use std::{
@@ -40,7 +40,7 @@ pub(crate) struct Layout {
     /// Variables that the nodes get beside those of this process.
     pub(crate) environment: Vec<(String, String)>,
     /// Lock on `dir`. `None` for a temporary cluster.
-    _lock: Option<RealLock>,
+    _lock: Option<Box<dyn DiskLock>>,
 }
 
 /// A node of a layout.

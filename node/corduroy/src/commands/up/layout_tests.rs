@@ -129,9 +129,9 @@ fn node_without_its_data_joins_again_unless_the_cluster_is_new() {
     let start = |number: u64, id: u64| {
         let disk = Env::real().disk;
         let node = data.join(format!("node-{number}"));
-        let opened = Identity::open(&disk, &node, ClusterId([7; 16]), id, [7; 16]);
+        let opened = Identity::open(&*disk, &node, ClusterId([7; 16]), id, [7; 16]);
         let (mut identity, _lock) = opened.expect("a new directory");
-        identity.set_joined(&disk, &node).expect("written");
+        identity.set_joined(&*disk, &node).expect("written");
     };
     Layout::prepare(&args(&data, 3)).expect("a new directory");
     let ids = |args: &Args| {
@@ -309,7 +309,7 @@ fn directory_in_use_is_not_changed() {
     // One of the cluster, and one that joined it by hand.
     for node in [node, data.join("node-7")] {
         fs::create_dir_all(&node).expect("created");
-        let running = lock_offline(&Env::real().disk, &node).expect("not locked").expect("the directory exists");
+        let running = lock_offline(&*Env::real().disk, &node).expect("not locked").expect("the directory exists");
         assert_refused(&node);
         drop(running);
     }

@@ -1,6 +1,6 @@
 //! Follows partitions of a topic as one stream of records. The records of one partition are in order.
 use super::position::Position;
-use corduroy_log::{Consistency, Log, LogError, Record, Timestamp, world::World};
+use corduroy_log::{Consistency, Log, LogError, Record, Timestamp};
 use futures::{
     StreamExt as _, TryStreamExt as _, future,
     stream::{self, BoxStream},
@@ -67,8 +67,8 @@ fn follow_since(log: Log, topic: String, partition: u32, time: Timestamp, on_tri
 ///
 /// # Errors
 /// As [`follow`].
-pub fn follow_partition<W: World>(
-    log: &Log<W>,
+pub fn follow_partition(
+    log: &Log,
     topic: &str,
     partition: u32,
     from: u64,

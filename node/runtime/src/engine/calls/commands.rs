@@ -9,9 +9,11 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use corduroy_log::{LeaderSearch, LogError, world::World};
+use corduroy_log::{
+    LeaderSearch, LogError,
+    world::{self, Instant},
+};
 use corduroy_proto::runtime::{self as pb, answer, command_call, service_answer::Outcome, service_call};
-use openraft_rt::Instant;
 use std::{fmt, time::Duration};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -113,7 +115,7 @@ fn with_partition(service: &str, partition: u32, why: String) -> String {
     if why.contains(&name) { why } else { format!("{name}: {why}") }
 }
 
-impl<W: World> Services<W> {
+impl Services {
     /// Sends a command to the leader of its partition and waits for the answer. If the leader changes, sends the
     /// command to the new one with the same idempotency key.
     ///
@@ -213,7 +215,7 @@ impl<W: World> Services<W> {
         fingerprint: u64,
         options: &CommandOptions,
     ) -> Result<CommandAnswer<Bytes>, CommandError> {
-        let began = W::now();
+        let began = Instant::now();
         let answer = self.send_to_leader(service, partition, key, what, fingerprint, options).await;
 
         let outcome = match &answer {
@@ -258,7 +260,7 @@ impl<W: World> Services<W> {
         };
         let call = pb::CommandCall { cause: Some(cause), what: Some(what), time_limit: 0 };
 
-        let began = W::now();
+        let began = Instant::now();
         let mut full = None;
         let mut why = String::from("no node has answered as the leader");
         // Since when no node has accepted the command.
@@ -288,7 +290,7 @@ impl<W: World> Services<W> {
             };
 
             let call = pb::CommandCall { time_limit: left.as_micros() as u64, ..call.clone() };
-            let asked = W::now();
+            let asked = Instant::now();
             let mut hint = None;
             match self.call_node(node, service, partition, service_call::What::Command(call), left).await {
                 Outcome::Answered(pb::Answered { answer: Some(answer), replayed }) => {
@@ -326,21 +328,21 @@ impl<W: World> Services<W> {
                     why = reason;
                     // The node led the partition until now, so there may soon be another leader.
                     if asked.elapsed() >= QUORUM_TIMEOUT {
-                        unaccepted = W::now();
+                        unaccepted = Instant::now();
                     }
                 }
                 // The partition may move to replicas that have free space.
                 Outcome::Full(reason) => full = Some(reason),
                 Outcome::Unknown(reason) => {
                     search.set_doubt(reason);
-                    unaccepted = W::now();
+                    unaccepted = Instant::now();
                 }
                 Outcome::Answered(_) | Outcome::Query(_) => {
                     search.set_doubt(format!("unexpected answer from node {node}"));
                 }
             }
 
-            W::sleep(search.failed(hint).min(left)).await;
+            world::sleep(search.failed(hint).min(left)).await;
         };
 
         // An attempt without an answer may have been executed, or may be executed later.

@@ -2,14 +2,14 @@
 use super::{QueryResult, Selection, Services};
 use crate::service::{IndexKey, IndexQuery, Page, Service};
 use bytes::Bytes;
-use corduroy_log::{Consistency, LogError, world::World};
+use corduroy_log::{Consistency, LogError};
 use corduroy_proto::runtime::{self as pb, query_call};
 use futures::future::try_join_all;
 
 /// A page ends after this many bytes of states.
 const PAGE_BYTES: usize = 16 << 20;
 
-impl<W: World> Services<W> {
+impl Services {
     /// Finds aggregates of all partitions by an index. The page is full unless it is the last one, or has 16 MiB. Each
     /// partition is read at its own moment, with the consistency that `consistency` returns for its number.
     ///

@@ -1,11 +1,11 @@
 //! Creates idempotency keys for commands.
 use super::Services;
 use crate::service::{CommandId, hash_parts};
-use corduroy_log::world::{Clock, Rng, World};
+use corduroy_log::world::{Clock, Rng};
 use uuid::Uuid;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-impl<W: World> Services<W> {
+impl Services {
     /// Creates a unique idempotency key, for a command whose caller supplied none. It is a UUIDv7, so ids that are
     /// derived from it are ordered by time.
     pub fn new_id(&self) -> CommandId {

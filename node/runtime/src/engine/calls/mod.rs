@@ -23,10 +23,7 @@ use crate::{
     engine::{leader::loops::LoopMonitor, registry::Registry},
     service::{Decoder, Job},
 };
-use corduroy_log::{
-    CallError as NodeCallError, LeaderSearch, Leadership, Log, LogError, NodeId,
-    world::{RealWorld, World},
-};
+use corduroy_log::{CallError as NodeCallError, LeaderSearch, Leadership, Log, LogError, NodeId};
 use corduroy_proto::runtime::{self as pb, service_answer::Outcome, service_call};
 use futures::{FutureExt as _, future::BoxFuture};
 use prost::Message;
@@ -39,30 +36,25 @@ const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client for the services of a cluster, inside one of its nodes. Clones are cheap and equivalent.
-pub struct Services<W: World = RealWorld> {
-    pub(crate) registry: Arc<Registry<W>>,
+#[derive(Clone)]
+pub struct Services {
+    pub(crate) registry: Arc<Registry>,
 }
 
-impl<W: World> Clone for Services<W> {
-    fn clone(&self) -> Self {
-        Services { registry: self.registry.clone() }
-    }
-}
-
-impl<W: World> fmt::Debug for Services<W> {
+impl fmt::Debug for Services {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Services").field(&self.registry).finish()
     }
 }
 
-impl<W: World> Services<W> {
+impl Services {
     /// Creates a client for the node with this registry.
-    pub fn new(registry: &Registry<W>) -> Self {
+    pub fn new(registry: &Registry) -> Self {
         Services { registry: Arc::new(registry.clone()) }
     }
 
     /// Starts the services of this node on its open log: creates missing topics, and leads partitions until the log stops.
-    pub fn start(&self, log: &Log<W>) {
+    pub fn start(&self, log: &Log) {
         self.registry.start(log, Arc::new(self.clone()));
     }
 
@@ -104,7 +96,7 @@ impl<W: World> Services<W> {
     }
 
     /// The background loops of this node. Register loops of your own here to have them monitored.
-    pub fn loops(&self) -> &LoopMonitor<W> {
+    pub fn loops(&self) -> &LoopMonitor {
         &self.registry.loops
     }
 
@@ -112,7 +104,7 @@ impl<W: World> Services<W> {
     ///
     /// # Errors
     /// [`LogError::Unavailable`] while the node starts.
-    pub fn log(&self) -> Result<&Log<W>, LogError> {
+    pub fn log(&self) -> Result<&Log, LogError> {
         self.registry.log()
     }
 
@@ -173,9 +165,8 @@ impl<W: World> Services<W> {
 }
 
 impl<E> Job<E> {
-    /// A client for the services of the cluster, to read current states. `None`: the node is not in the world `W`, which is
-    /// [`RealWorld`] outside of simulations.
-    pub fn services<W: World>(&self) -> Option<&Services<W>> {
-        self.node.downcast_ref()
+    /// A client for the services of the cluster, to read current states.
+    pub fn services(&self) -> &Services {
+        self.node.downcast_ref().expect("`Services::start` has put itself there")
     }
 }

@@ -2,9 +2,11 @@
 use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
 use crate::service::{Contract, IndexKey, Page, Service, decode_answer, key_of_entry, partition_of};
 use bytes::Bytes;
-use corduroy_log::{Consistency, LeaderSearch, LogError, Timestamp, world::World};
+use corduroy_log::{
+    Consistency, LeaderSearch, LogError, Timestamp,
+    world::{self, Instant},
+};
 use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome, service_call};
-use openraft_rt::Instant;
 use std::time::Duration;
 
 /// Timeout of one attempt of a query.
@@ -37,7 +39,7 @@ pub(crate) enum Selection<'a> {
     Entry(&'a IndexKey),
 }
 
-impl<W: World> Services<W> {
+impl Services {
     /// Reads the state of an aggregate. The value is `None` if it does not exist.
     ///
     /// # Errors
@@ -131,7 +133,7 @@ impl<W: World> Services<W> {
             Consistency::Session(offset) => query_call::Consistency::Session(offset),
         };
         let call = pb::QueryCall { consistency: Some(consistency), what: Some(what) };
-        let began = W::now();
+        let began = Instant::now();
         let mut why = String::from("no node was called");
         let log = self.log()?;
         let mut search = LeaderSearch::new(log.partition(service, partition).ok().map(|_| log.node()));
@@ -150,7 +152,7 @@ impl<W: World> Services<W> {
                 Outcome::Unavailable(reason) | Outcome::Unknown(reason) | Outcome::Busy(reason) => why = reason,
                 _ => why = format!("unexpected answer from node {node}"),
             }
-            W::sleep(search.failed(None)).await;
+            world::sleep(search.failed(None)).await;
         }
     }
 }

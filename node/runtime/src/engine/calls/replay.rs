@@ -7,7 +7,7 @@
 use super::Services;
 use crate::service::{AnyService, state::State};
 use bytes::Bytes;
-use corduroy_log::{LogError, Offset, PlacedBatch, Term, Timestamp, world::World};
+use corduroy_log::{LogError, Offset, PlacedBatch, Term, Timestamp};
 use corduroy_proto::runtime::{self as pb, step::Cause};
 use prost::Message;
 use std::collections::VecDeque;
@@ -112,7 +112,7 @@ impl<'a> Replay<'a> {
     }
 }
 
-impl<W: World> Services<W> {
+impl Services {
     /// Returns an aggregate as it was at some point. Reads the partition from its beginning, which can take long. Drop
     /// the future to cancel it.
     ///

@@ -5,16 +5,18 @@ use crate::{
     security::access::{AccessDenied, Principal, Right},
     service::{AnyService, Refusal, Unreadable},
 };
-use corduroy_log::{Log, world::World};
+use corduroy_log::{
+    Log,
+    world::{self, Instant},
+};
 use corduroy_proto::runtime::{self as pb, answer, command_call::What, service_answer::Outcome};
-use openraft_rt::Instant;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// How often a waiting caller re-checks that this node still leads.
 const LEADERSHIP_CHECK: Duration = Duration::from_millis(500);
 
-impl<W: World> ServiceHost<W> {
+impl ServiceHost {
     /// Executes a command, if this node leads the partition.
     pub(crate) async fn execute_command(&self, partition: u32, call: pb::CommandCall) -> pb::ServiceAnswer {
         let service = self.name();
@@ -55,11 +57,11 @@ impl<W: World> ServiceHost<W> {
             return not_leader();
         }
 
-        let began = W::now();
+        let began = Instant::now();
         let mut has_led = true;
         loop {
             let left = timeout.saturating_sub(began.elapsed());
-            return match W::timeout(left.min(LEADERSHIP_CHECK), &mut answer).await {
+            return match world::timeout(left.min(LEADERSHIP_CHECK), &mut answer).await {
                 Ok(Ok(mut answer)) => {
                     if let Some(Outcome::Answered(answered)) = &mut answer.outcome
                         && let Some(own) = answered.answer.as_mut().and_then(|answer| answer.positions.last_mut())
@@ -85,7 +87,7 @@ impl<W: World> ServiceHost<W> {
 /// Checks again whether the sender of a command may send it. The node that received the request has checked it, too,
 /// but may not know of a revocation yet. Commands of the nodes themselves have no principal, and neither has any command
 /// if nobody signs in.
-async fn require_access<W: World>(log: &Log<W>, service: &str, call: &pb::CommandCall) -> Result<(), AccessDenied> {
+async fn require_access(log: &Log, service: &str, call: &pb::CommandCall) -> Result<(), AccessDenied> {
     let principal = call.cause.as_ref().map_or("", |cause| cause.principal.as_str());
     let right = match call.what {
         Some(What::Redrive(_) | What::Discard(_)) => Right::Operate,

@@ -1,6 +1,6 @@
 //! Reads events at given offsets, or whole command batches, from the log of a partition.
 use super::response_size::MAX_BYTES;
-use corduroy_log::{Consistency, LogError, Partition, batch::Batch, world::World};
+use corduroy_log::{Consistency, LogError, Partition, batch::Batch};
 use corduroy_proto::runtime as pb;
 use std::ops::Range;
 
@@ -14,8 +14,8 @@ const READ_RECORDS: u32 = 1024;
 
 /// Reads the events at `offsets`, which must be ascending. The response can lack the last ones: those that do not fit,
 /// and those that are not applied yet. It lacks those that are no longer kept.
-pub(crate) async fn read_at<W: World>(
-    partition: &Partition<W>,
+pub(crate) async fn read_at(
+    partition: &Partition,
     offsets: &[u64],
     consistency: Consistency,
 ) -> Result<pb::QueryAnswer, LogError> {
@@ -45,8 +45,8 @@ pub(crate) async fn read_at<W: World>(
 }
 
 /// Reads command batches with their steps.
-pub(crate) async fn read_batches<W: World>(
-    partition: &Partition<W>,
+pub(crate) async fn read_batches(
+    partition: &Partition,
     pb::BatchesCall { from, bytes }: pb::BatchesCall,
     consistency: Consistency,
 ) -> Result<pb::QueryAnswer, LogError> {

@@ -4,12 +4,12 @@ use crate::{
     engine::{leader::LeaderMessage, replica::Replica},
     service::key_of_entry,
 };
-use corduroy_log::{Consistency, LogError, Partition, world::World};
+use corduroy_log::{Consistency, LogError, Partition};
 use corduroy_proto::runtime as pb;
 
 /// Looks up entries in the view of this node.
-pub(super) async fn entries<W: World>(
-    partition: &Partition<W>,
+pub(super) async fn entries(
+    partition: &Partition,
     call: &pb::FindCall,
     limit: usize,
     consistency: Consistency,

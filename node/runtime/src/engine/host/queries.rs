@@ -9,7 +9,7 @@ use crate::{
     service::state::State,
 };
 use bytes::Bytes;
-use corduroy_log::{Consistency, Log, LogError, PartitionId, world::World};
+use corduroy_log::{Consistency, Log, LogError, PartitionId};
 use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome};
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ const MAX_LETTERS: usize = 1000;
 /// Maximum number of timers in an answer, which are the next ones due.
 const MAX_TIMERS: usize = 10_000;
 
-impl<W: World> ServiceHost<W> {
+impl ServiceHost {
     /// Answers a query, once the replica on this node is as recent as the query requires. A replica that is still
     /// copying the log answers none.
     pub(crate) async fn execute_query(&self, partition: u32, call: pb::QueryCall) -> pb::ServiceAnswer {
@@ -86,7 +86,7 @@ impl<W: World> ServiceHost<W> {
 }
 
 /// Converts cursors of sources to positions with topic names.
-fn source_positions<W: World>(log: &Log<W>, sources: Vec<(PartitionId, u64)>) -> Vec<pb::Position> {
+fn source_positions(log: &Log, sources: Vec<(PartitionId, u64)>) -> Vec<pb::Position> {
     let topics = log.topics();
     let position = |(source, offset): (PartitionId, u64)| {
         let topic = topics.iter().find(|topic| topic.id == source.topic())?.name.clone();

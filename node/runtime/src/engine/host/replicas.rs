@@ -10,10 +10,7 @@ use crate::{
     },
     service::{AnyService, state::State},
 };
-use corduroy_log::{
-    Halt, Log, Machine, ServiceBuild, Timestamp,
-    world::{Tasks as _, World},
-};
+use corduroy_log::{Halt, Log, Machine, ServiceBuild, Timestamp, world};
 use corduroy_proto::runtime as pb;
 use imbl::OrdMap;
 use prost::Message as _;
@@ -28,12 +25,12 @@ use tokio::sync::{Notify, Semaphore};
 const OBJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A service on this node.
-pub(crate) struct ServiceHost<W: World> {
+pub(crate) struct ServiceHost {
     pub(crate) service: Arc<dyn AnyService>,
     /// The number of partitions with which its topic is created.
     pub(crate) partitions: u32,
     replicas: Arc<LocalReplicas>,
-    pub(super) log: Arc<OnceLock<Log<W>>>,
+    pub(super) log: Arc<OnceLock<Log>>,
 }
 
 /// An open replica.
@@ -94,7 +91,7 @@ impl Drop for OpenReplica {
 }
 
 /// Sends an objection to the leader of a partition.
-async fn object<W: World>(log: Log<W>, service: &str, partition: u32, objection: pb::Objection) {
+async fn object(log: Log, service: &str, partition: u32, objection: pb::Objection) {
     let leader = log.leadership(service, partition).ok().and_then(|known| known.leader);
     let Some(leader) = leader.filter(|leader| *leader != log.node()) else { return };
     tracing::warn!(service, partition, "a leader with another build had another state; this replica keeps its own");
@@ -123,9 +120,9 @@ pub(crate) struct DueWork {
     pub(crate) timers: u64,
 }
 
-impl<W: World> ServiceHost<W> {
+impl ServiceHost {
     /// Creates a service without replicas. `log` is set later, when the services of the node start.
-    pub(crate) fn new(service: Arc<dyn AnyService>, partitions: u32, log: Arc<OnceLock<Log<W>>>) -> Self {
+    pub(crate) fn new(service: Arc<dyn AnyService>, partitions: u32, log: Arc<OnceLock<Log>>) -> Self {
         ServiceHost { service, partitions, replicas: Arc::default(), log }
     }
 
@@ -163,7 +160,7 @@ impl<W: World> ServiceHost<W> {
     pub(crate) fn take_objection(&self, partition: u32, pb::Objection { build, why }: pb::Objection) {
         let builds = self.local_replica(partition).map(|local| local.replica.builds());
         if builds.is_some_and(|builds| builds.own.id == build && builds.is_canary()) {
-            W::Tasks::halt(Halt::IncompatibleBuild(format!("a follower reports: {why}")));
+            world::halt(Halt::IncompatibleBuild(format!("a follower reports: {why}")));
         }
     }
 
@@ -175,10 +172,10 @@ impl<W: World> ServiceHost<W> {
         let service = self.name();
         let log = Arc::downgrade(&self.log);
         let on_conflict = move |conflict| match conflict {
-            Conflict::Halt(halt) => W::Tasks::halt(halt),
+            Conflict::Halt(halt) => world::halt(halt),
             Conflict::Objection(objection) => {
                 if let Some(log) = log.upgrade().and_then(|log| log.get().cloned()) {
-                    drop(W::spawn(object(log, service, partition, objection)));
+                    drop(world::spawn(object(log, service, partition, objection)));
                 }
             }
         };
@@ -190,15 +187,15 @@ impl<W: World> ServiceHost<W> {
     }
 
     /// Starts the leader loops of all partitions that are opened on this node.
-    pub(crate) fn start(self: Arc<Self>, context: Arc<LeaderContext<W>>) {
-        drop(W::spawn(async move {
+    pub(crate) fn start(self: Arc<Self>, context: Arc<LeaderContext>) {
+        drop(world::spawn(async move {
             let mut led: BTreeMap<u32, Arc<Replica<LeaderMessage>>> = BTreeMap::new();
             while !context.log.is_stopping() {
                 let open = self.local_replicas().into_iter().map(|replica| (replica.partition, replica)).collect();
                 let before = std::mem::replace(&mut led, open);
                 for (partition, replica) in &led {
                     if before.get(partition).is_none_or(|before| !Arc::ptr_eq(before, replica)) {
-                        drop(W::spawn(run_leader(context.clone(), replica.clone())));
+                        drop(world::spawn(run_leader(context.clone(), replica.clone())));
                     }
                 }
                 // While this waits, it must not keep the replicas of closed partitions in memory.
@@ -272,11 +269,10 @@ impl<W: World> ServiceHost<W> {
 mod tests {
     use super::*;
     use crate::{engine::replica::tests::Idle, service::erase};
-    use corduroy_log::world::RealWorld;
 
     #[test]
     fn replica_is_freed_when_its_partition_is_closed() {
-        let host = ServiceHost::<RealWorld>::new(erase(Arc::new(Idle)), 1, Arc::default());
+        let host = ServiceHost::new(erase(Arc::new(Idle)), 1, Arc::default());
         let closing = host.machine(0, StateLimits::default(), None);
         let replica = Arc::downgrade(&host.local_replica(0).expect("it is open").replica);
         // The partition comes back before its old machine is dropped.

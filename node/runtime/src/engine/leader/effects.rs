@@ -23,7 +23,7 @@ use crate::{
 };
 use corduroy_log::{
     Timestamp,
-    world::{World, panic_message},
+    world::{self, panic_message},
 };
 use corduroy_proto::runtime as pb;
 use futures::FutureExt as _;
@@ -45,8 +45,8 @@ pub(crate) struct EndedAttempt {
 }
 
 /// The attempts of one leader. They are dropped when its mailbox is closed.
-pub(super) struct Effects<W: World> {
-    context: Arc<LeaderContext<W>>,
+pub(super) struct Effects {
+    context: Arc<LeaderContext>,
     mailbox: mpsc::UnboundedSender<LeaderMessage>,
     /// The timers whose attempts have begun, and whose results are not executed yet.
     running: BTreeMap<EffectQueue, BTreeSet<u64>>,
@@ -55,8 +55,8 @@ pub(super) struct Effects<W: World> {
     pub(super) next_due: Option<u64>,
 }
 
-impl<W: World> Effects<W> {
-    pub(super) fn new(context: Arc<LeaderContext<W>>, mailbox: mpsc::UnboundedSender<LeaderMessage>) -> Self {
+impl Effects {
+    pub(super) fn new(context: Arc<LeaderContext>, mailbox: mpsc::UnboundedSender<LeaderMessage>) -> Self {
         Effects { context, mailbox, running: BTreeMap::new(), ended: VecDeque::new(), next_due: None }
     }
 
@@ -92,13 +92,14 @@ impl<W: World> Effects<W> {
         self.running.entry(queue.clone()).or_default().insert(timer.id);
         let mailbox = self.mailbox.clone();
         let call = AssertUnwindSafe((function.call)(timer.clone(), self.context.node.clone())).catch_unwind();
-        drop(W::spawn(async move {
+        drop(world::spawn(async move {
             let traced = Traced::input(format_args!("{service} effect {}", queue.0), "client", &timer.trace);
             let call = trace::within(traced.as_ref(), call);
             let limit = function.timeout;
-            let call =
-                async { if limit == Duration::MAX { Some(call.await) } else { W::timeout(limit, call).await.ok() } };
-            let result = match W::select2(pin!(mailbox.closed()), pin!(call)).await {
+            let call = async {
+                if limit == Duration::MAX { Some(call.await) } else { world::timeout(limit, call).await.ok() }
+            };
+            let result = match world::select2(pin!(mailbox.closed()), pin!(call)).await {
                 Select2::First(()) => return,
                 Select2::Second(Some(Ok(result))) => result,
                 Select2::Second(Some(Err(panic))) => {

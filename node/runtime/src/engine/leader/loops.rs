@@ -7,10 +7,9 @@
 //! ```
 //!
 //! A loop that ends normally is no longer listed, unless it has panicked before. A loop that panicked is restarted.
-use corduroy_log::world::{InstantOf, RealWorld, World, panic_message};
+use corduroy_log::world::{self, Instant, panic_message};
 use corduroy_proto::Backoff;
 use futures::FutureExt as _;
-use openraft_rt::Instant;
 use std::{
     collections::BTreeMap,
     panic::AssertUnwindSafe,
@@ -39,24 +38,25 @@ pub struct LoopStatus {
 }
 
 /// Status of all loops of a node. Clones share it.
-pub struct LoopMonitor<W: World = RealWorld> {
-    loops: Arc<Mutex<BTreeMap<String, LoopState<W>>>>,
+#[derive(Clone, Default)]
+pub struct LoopMonitor {
+    loops: Arc<Mutex<BTreeMap<String, LoopState>>>,
     /// Reports of missed events that are no alerts yet: the service, and the text.
     missed: Arc<Mutex<Vec<(&'static str, String)>>>,
 }
 
 /// Status of one loop.
-struct LoopState<W: World> {
+struct LoopState {
     /// Its last report. `None` unless it runs.
-    reporter: Option<Arc<Mutex<LastReport<W>>>>,
+    reporter: Option<Arc<Mutex<LastReport>>>,
     failures: u64,
     last_panic: String,
     /// It panicked and has not been restarted yet.
     is_down: bool,
 }
 
-struct LastReport<W: World> {
-    at: InstantOf<W>,
+struct LastReport {
+    at: Instant,
     /// It reports only when it has work, so silence is no problem.
     may_idle: bool,
     ok: bool,
@@ -64,33 +64,21 @@ struct LastReport<W: World> {
 }
 
 /// Reports the status of one loop to its [`LoopMonitor`]. Dropped when the loop ends.
-pub struct LoopReporter<W: World = RealWorld> {
-    loops: LoopMonitor<W>,
+pub struct LoopReporter {
+    loops: LoopMonitor,
     name: String,
-    last: Arc<Mutex<LastReport<W>>>,
+    last: Arc<Mutex<LastReport>>,
 }
 
-impl<W: World> Clone for LoopMonitor<W> {
-    fn clone(&self) -> Self {
-        LoopMonitor { loops: self.loops.clone(), missed: self.missed.clone() }
-    }
-}
-
-impl<W: World> Default for LoopMonitor<W> {
-    fn default() -> Self {
-        LoopMonitor { loops: Arc::default(), missed: Arc::default() }
-    }
-}
-
-impl<W: World> LoopMonitor<W> {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, LoopState<W>>> {
+impl LoopMonitor {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, LoopState>> {
         self.loops.lock().expect("the lock is not poisoned")
     }
 
     /// Lists a loop that starts now. A loop that `may_idle` can be silent; any other is stalled after 5 s without a
     /// report.
-    pub fn register(&self, name: String, may_idle: bool) -> LoopReporter<W> {
-        let now = W::now();
+    pub fn register(&self, name: String, may_idle: bool) -> LoopReporter {
+        let now = Instant::now();
         let last = Arc::new(Mutex::new(LastReport { at: now, may_idle, ok: true, detail: "starting".into() }));
         let mut all = self.all();
         let new = LoopState { reporter: None, failures: 0, last_panic: String::new(), is_down: false };
@@ -128,14 +116,14 @@ impl<W: World> LoopMonitor<W> {
                 Ok(ended) => return ended,
                 Err(panic) => self.record_panic(name.to_owned(), panic_message(&*panic)),
             }
-            W::sleep(backoff.next_pause()).await;
+            world::sleep(backoff.next_pause()).await;
         }
     }
 
     /// Status of all loops, sorted by name.
     pub fn status(&self) -> Vec<LoopStatus> {
         let all = self.all();
-        let status = |(name, state): (&String, &LoopState<W>)| {
+        let status = |(name, state): (&String, &LoopState)| {
             let (ok, detail) = match &state.reporter {
                 Some(last) => {
                     let last = last.lock().expect("the lock is not poisoned");
@@ -160,20 +148,20 @@ impl<W: World> LoopMonitor<W> {
     }
 }
 
-impl<W: World> LoopReporter<W> {
+impl LoopReporter {
     /// Reports progress, with the same status as before.
     pub fn heartbeat(&self) {
-        self.last.lock().expect("the lock is not poisoned").at = W::now();
+        self.last.lock().expect("the lock is not poisoned").at = Instant::now();
     }
 
     /// Reports progress and a new status.
     pub fn report(&self, ok: bool, detail: String) {
         let mut last = self.last.lock().expect("the lock is not poisoned");
-        (last.at, last.ok, last.detail) = (W::now(), ok, detail);
+        (last.at, last.ok, last.detail) = (Instant::now(), ok, detail);
     }
 }
 
-impl<W: World> Drop for LoopReporter<W> {
+impl Drop for LoopReporter {
     fn drop(&mut self) {
         let mut all = self.loops.all();
         let Some(state) = all.get_mut(&self.name) else { return };
@@ -190,15 +178,14 @@ impl<W: World> Drop for LoopReporter<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_log::world::RealWorld;
 
-    fn status(loops: &LoopMonitor<RealWorld>) -> Vec<(Option<bool>, String, u64)> {
+    fn status(loops: &LoopMonitor) -> Vec<(Option<bool>, String, u64)> {
         loops.status().into_iter().map(|status| (status.ok, status.detail, status.failures)).collect()
     }
 
     #[test]
     fn panicked_loop_stays_listed_and_ended_loop_does_not() {
-        let loops = LoopMonitor::<RealWorld>::default();
+        let loops = LoopMonitor::default();
         let reporter = loops.register("a".into(), false);
         reporter.report(true, "healthy".into());
         assert_eq!(status(&loops), [(Some(true), "healthy".into(), 0)]);
@@ -217,7 +204,7 @@ mod tests {
 
     #[test]
     fn silent_loop_is_stalled_unless_idling_is_allowed() {
-        let loops = LoopMonitor::<RealWorld>::default();
+        let loops = LoopMonitor::default();
         let busy = loops.register("busy".into(), false);
         let idle = loops.register("idle".into(), true);
         for reporter in [&busy, &idle] {

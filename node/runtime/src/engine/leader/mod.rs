@@ -33,14 +33,14 @@ use crate::{
 use corduroy_log::{
     CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, Topic, WriteOutcome,
     telemetry::{Timer, catalog::COMMIT_STAGE_SECONDS},
-    world::{InstantOf, Rng, World},
+    world::{self, Instant, Rng, Tasks},
 };
 use corduroy_proto::{
     Backoff,
     runtime::{self as pb, command_call, service_answer::Outcome},
 };
 use futures::future::{BoxFuture, FutureExt, MaybeDone, maybe_done};
-use openraft_rt::{AsyncRuntime, Instant, Select3};
+use openraft_rt::{AsyncRuntime, Select3};
 use std::{
     any::Any,
     collections::{BTreeMap, VecDeque},
@@ -78,9 +78,9 @@ pub(crate) enum LeaderMessage {
 }
 
 /// What the leaders of one service on this node share.
-pub(crate) struct LeaderContext<W: World> {
-    pub log: Log<W>,
-    pub loops: LoopMonitor<W>,
+pub(crate) struct LeaderContext {
+    pub log: Log,
+    pub loops: LoopMonitor,
     pub config: ServiceConfig,
     /// Maximum age of an event of a source when it is executed.
     pub max_age: Option<Duration>,
@@ -92,26 +92,26 @@ pub(crate) struct LeaderContext<W: World> {
 
 /// The log time of a term. It survives a restart of the leader loop in the same term, because log time must follow the
 /// monotonic clock there, and not a wall clock that may have jumped.
-type TermClock<W> = Arc<tokio::sync::Mutex<Option<(Term, LeaderClock<W>)>>>;
+type TermClock = Arc<tokio::sync::Mutex<Option<(Term, LeaderClock)>>>;
 
 /// Why the leader loop stops executing in this term.
 struct TermEnd(String);
 
 /// Leads a partition until it is closed on this node. If the loop panics, restarts it after a pause.
-pub(crate) async fn run_leader<W: World>(context: Arc<LeaderContext<W>>, replica: Arc<Replica<LeaderMessage>>) {
+pub(crate) async fn run_leader(context: Arc<LeaderContext>, replica: Arc<Replica<LeaderMessage>>) {
     let mut backoff = Backoff::new(context.config.backoff, STALL_TIMEOUT);
-    let clock = TermClock::<W>::default();
+    let clock = TermClock::default();
     loop {
-        let leading = W::spawn(lead(context.clone(), replica.clone(), clock.clone()));
+        let leading = world::spawn(lead(context.clone(), replica.clone(), clock.clone()));
         let Err(ended) = leading.await else { return };
-        if !<W::Tasks as AsyncRuntime>::is_panic(&ended) {
+        if !<Tasks as AsyncRuntime>::is_panic(&ended) {
             return;
         }
 
         // The waiting callers get an unknown outcome, and send their commands again.
         replica.close_mailbox();
         context.loops.record_panic(loop_name(&replica), ended.to_string());
-        W::sleep(backoff.next_pause()).await;
+        world::sleep(backoff.next_pause()).await;
     }
 }
 
@@ -121,7 +121,7 @@ fn loop_name(replica: &Replica<LeaderMessage>) -> String {
 }
 
 /// Leads a partition in every term in which this node is the leader, until the partition is closed on this node.
-async fn lead<W: World>(context: Arc<LeaderContext<W>>, replica: Arc<Replica<LeaderMessage>>, clock: TermClock<W>) {
+async fn lead(context: Arc<LeaderContext>, replica: Arc<Replica<LeaderMessage>>, clock: TermClock) {
     let log = &context.log;
     let mut clock = clock.lock().await;
     let rng = log.env().rng.clone();
@@ -130,19 +130,19 @@ async fn lead<W: World>(context: Arc<LeaderContext<W>>, replica: Arc<Replica<Lea
         .auto_redrive(context.config.auto_redrive.clone());
 
     while !log.is_stopping() && !replica.is_closed() {
-        W::sleep(RETRY_PAUSE).await;
+        world::sleep(RETRY_PAUSE).await;
         let partition = match log.partition(replica.service.info().name, replica.partition) {
             Ok(partition) => partition,
             // This replica cannot lead yet, because it is still copying the log. That may take hours.
             Err(LogError::NotHosted { .. }) => {
-                W::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
+                world::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
                 continue;
             }
             Err(_) => continue,
         };
 
         let Some(term) = partition.await_leadership().await else {
-            W::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
+            world::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
             continue;
         };
         if replica.is_closed() {
@@ -150,7 +150,7 @@ async fn lead<W: World>(context: Arc<LeaderContext<W>>, replica: Arc<Replica<Lea
         }
         // Timers that are set by a slow clock fire early once a later leader has the right time.
         if log.time().is_disputed {
-            W::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
+            world::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
             continue;
         }
 
@@ -163,13 +163,13 @@ async fn lead<W: World>(context: Arc<LeaderContext<W>>, replica: Arc<Replica<Lea
 }
 
 /// Leads a partition in one term.
-async fn lead_term<W: World>(
-    context: &Arc<LeaderContext<W>>,
+async fn lead_term(
+    context: &Arc<LeaderContext>,
     replica: &Arc<Replica<LeaderMessage>>,
-    partition: &Partition<W>,
+    partition: &Partition,
     term: Term,
     executor: &mut Executor,
-    clock: &mut Option<(Term, LeaderClock<W>)>,
+    clock: &mut Option<(Term, LeaderClock)>,
 ) -> TermEnd {
     let LeaderContext { log, loops, config, .. } = &**context;
 
@@ -181,7 +181,7 @@ async fn lead_term<W: World>(
     let (mailbox, mut messages) = mpsc::unbounded_channel();
     replica.open_mailbox(mailbox.clone());
 
-    let now = W::now();
+    let now = Instant::now();
     let time = match clock.take() {
         Some((of, time)) if of == term => time,
         _ => LeaderClock::new(log, executor.state().time(), context.time_floor.clone()),
@@ -233,12 +233,12 @@ struct BatchResult {
 }
 
 /// A command that waits to be executed.
-struct QueuedCommand<W: World> {
+struct QueuedCommand {
     call: pb::CommandCall,
     waiter: Waiter,
     /// Its place in the queue.
     permit: OwnedSemaphorePermit,
-    since: InstantOf<W>,
+    since: Instant,
 }
 
 /// Written batches without an outcome, the oldest first. `FuturesOrdered` would wake its task again after each poll, and
@@ -274,21 +274,21 @@ enum CopyProgress {
 }
 
 /// The leader of a partition, in one term.
-struct Leader<'a, W: World> {
+struct Leader<'a> {
     /// How many idempotency keys the partition keeps, and for how long.
     keep: StateLimits,
     replica: &'a Arc<Replica<LeaderMessage>>,
-    log: &'a Log<W>,
-    partition: &'a Partition<W>,
-    writer: CommandWriter<W>,
+    log: &'a Log,
+    partition: &'a Partition,
+    writer: CommandWriter,
     /// Reports the status of this loop; `timers` reports whether timers are late.
-    reporter: LoopReporter<W>,
-    timers: LoopReporter<W>,
-    effects: Effects<W>,
+    reporter: LoopReporter,
+    timers: LoopReporter,
+    effects: Effects,
     has_set_schedules: bool,
     copy: CopyProgress,
-    sources: Sources<W>,
-    commands: VecDeque<QueuedCommand<W>>,
+    sources: Sources,
+    commands: VecDeque<QueuedCommand>,
     queue_timer: Arc<Timer>,
     in_flight: InFlight,
     /// Set while the disks are full, or no majority takes entries. Commands are refused then.
@@ -302,13 +302,13 @@ struct Leader<'a, W: World> {
     /// Whether a source has a retention, which waits for this partition.
     holds_retention: bool,
     /// When topics and sources were last checked.
-    checked_at: InstantOf<W>,
+    checked_at: Instant,
     /// Number of the next batch when the leader state was last replaced.
     refreshed_at: u64,
-    time: &'a mut LeaderClock<W>,
+    time: &'a mut LeaderClock,
 }
 
-impl<W: World> Leader<'_, W> {
+impl Leader<'_> {
     /// Executes inputs until the term ends for this leader.
     async fn run(&mut self, executor: &mut Executor, messages: &mut mpsc::UnboundedReceiver<LeaderMessage>) -> TermEnd {
         loop {
@@ -317,7 +317,7 @@ impl<W: World> Leader<'_, W> {
                 self.enqueue(message);
             }
             if self.checked_at.elapsed() >= CHECK_INTERVAL {
-                self.checked_at = W::now();
+                self.checked_at = Instant::now();
                 self.refresh_topics(executor);
             }
 
@@ -327,9 +327,9 @@ impl<W: World> Leader<'_, W> {
                 Err(reason) => return reason,
             }
 
-            let sleep = W::sleep(self.idle_time(executor));
+            let sleep = world::sleep(self.idle_time(executor));
             let result = next_result(&mut self.in_flight);
-            let event = W::select3(pin!(messages.recv()), pin!(result), pin!(sleep)).await;
+            let event = world::select3(pin!(messages.recv()), pin!(result), pin!(sleep)).await;
             match event {
                 Select3::First(Some(message)) => self.enqueue(message),
                 Select3::First(None) => unreachable!("the leader holds a sender"),
@@ -439,7 +439,7 @@ impl<W: World> Leader<'_, W> {
     fn enqueue(&mut self, message: LeaderMessage) {
         match message {
             LeaderMessage::Command { call, waiter, permit } => {
-                self.commands.push_back(QueuedCommand { call, waiter, permit, since: W::now() })
+                self.commands.push_back(QueuedCommand { call, waiter, permit, since: Instant::now() })
             }
             LeaderMessage::Events(events) => self.sources.push(events),
             LeaderMessage::Effect(attempt) => self.effects.ended.push_back(attempt),
@@ -633,7 +633,7 @@ impl<W: World> Leader<'_, W> {
                 // would wait for an offset that never comes.
                 let partition = self.partition.clone();
                 let end = self.replica.with_state(State::end);
-                drop(W::spawn(async move {
+                drop(world::spawn(async move {
                     let answer = stored_answer(partition.effects(index).await, &id, end);
                     waiter.send(answer).ok();
                 }));
@@ -735,7 +735,7 @@ impl<W: World> Leader<'_, W> {
 }
 
 /// Says that the topic of a service has fewer replicas than it has asked for, and no nodes for more, as after a restore.
-fn find_shortage<W: World>(log: &Log<W>, Topic { name, partitions, replication, .. }: &Topic) -> Option<String> {
+fn find_shortage(log: &Log, Topic { name, partitions, replication, .. }: &Topic) -> Option<String> {
     partitions.iter().find(|replicas| replicas.len() < *replication as usize)?;
     let nodes = log.members().into_iter().filter_map(|member| member.services).filter(|all| all.contains(name)).count();
     (nodes < *replication as usize).then(|| {

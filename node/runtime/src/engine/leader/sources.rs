@@ -7,11 +7,11 @@ use super::{
 };
 use corduroy_log::{
     Log, LogError, PartitionId, PlacedBatch, Record,
-    world::{InstantOf, World},
+    world::{self, Instant, TaskHandle},
 };
 use corduroy_proto::runtime as pb;
 use futures::FutureExt as _;
-use openraft_rt::{AsyncRuntime, Instant, Select2};
+use openraft_rt::{AsyncRuntime, Select2};
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
@@ -46,34 +46,34 @@ pub(crate) struct SourceEvents {
 
 /// What all readers of a partition share.
 #[derive(Clone)]
-pub(crate) struct ReaderContext<W: World> {
+pub(crate) struct ReaderContext {
     /// Name of the reading partition, such as `order/0`.
     pub(crate) name: String,
-    pub(crate) log: Log<W>,
+    pub(crate) log: Log,
     /// Mailbox of the leader, which gets the events.
     pub(crate) mailbox: mpsc::UnboundedSender<LeaderMessage>,
-    pub(crate) loops: LoopMonitor<W>,
+    pub(crate) loops: LoopMonitor,
     /// First pause before a reader that gets nothing asks another replica.
     pub(crate) backoff: Duration,
 }
 
 /// The sources of a partition, during one term of its leader.
-pub(crate) struct Sources<W: World> {
-    context: ReaderContext<W>,
+pub(crate) struct Sources {
+    context: ReaderContext,
     /// Next offset of each source, according to the batches written so far.
     written: BTreeMap<PartitionId, u64>,
     /// Next offset of each source, according to the executed events.
     read: BTreeMap<PartitionId, u64>,
     /// The tasks that read.
-    readers: BTreeMap<PartitionId, <W::Tasks as AsyncRuntime>::JoinHandle<()>>,
+    readers: BTreeMap<PartitionId, TaskHandle<()>>,
     events: VecDeque<SourceEvents>,
     /// When `read` first got ahead of `written`.
-    unwritten_since: Option<InstantOf<W>>,
+    unwritten_since: Option<Instant>,
 }
 
-impl<W: World> Sources<W> {
+impl Sources {
     /// Continues at these cursors.
-    pub(crate) fn new(context: ReaderContext<W>, cursors: BTreeMap<PartitionId, u64>) -> Self {
+    pub(crate) fn new(context: ReaderContext, cursors: BTreeMap<PartitionId, u64>) -> Self {
         let readers = BTreeMap::new();
         let events = VecDeque::new();
         Sources { context, written: cursors.clone(), read: cursors, readers, events, unwritten_since: None }
@@ -91,7 +91,7 @@ impl<W: World> Sources<W> {
         let from = self.read.get(&source).copied().unwrap_or_default();
         let reporter = loops.register(name, true);
         let reading = read_source(self.context.clone(), topic.into(), source, from, router.clone(), reporter);
-        self.readers.insert(source, W::spawn(reading));
+        self.readers.insert(source, world::spawn(reading));
     }
 
     /// Adds events to be executed.
@@ -129,7 +129,7 @@ impl<W: World> Sources<W> {
         let read = self.read.entry(source).or_default();
         if to > *read {
             *read = to;
-            self.unwritten_since.get_or_insert_with(W::now);
+            self.unwritten_since.get_or_insert_with(Instant::now);
         }
     }
 
@@ -218,13 +218,13 @@ impl Collector {
 
 /// Reads a source ahead of the leader, until its mailbox is closed or the subscription fails. Collects events that can
 /// wait, so that they are executed together.
-async fn read_source<W: World>(
-    context: ReaderContext<W>,
+async fn read_source(
+    context: ReaderContext,
     topic: Arc<str>,
     source: PartitionId,
     from: u64,
     router: Router,
-    reporter: LoopReporter<W>,
+    reporter: LoopReporter,
 ) {
     let ReaderContext { name, log, mailbox, backoff, .. } = context;
     let ahead = Arc::new(Semaphore::new(READ_AHEAD));
@@ -257,7 +257,7 @@ async fn read_source<W: World>(
                     collector.batches.extend(more);
                 }
             };
-            let collected = W::timeout(COLLECT_TIME, collecting).await;
+            let collected = world::timeout(COLLECT_TIME, collecting).await;
             let end = if collector.is_empty() { subscription.next_offset() } else { collector.next };
             mailbox.send(LeaderMessage::Events(SourceEvents { source, events: read.events, end, _permit })).ok()?;
             if let Ok(Err(why)) = collected {
@@ -265,7 +265,7 @@ async fn read_source<W: World>(
             }
         }
     };
-    let ended = W::select2(pin!(mailbox.closed()), pin!(reading)).await;
+    let ended = world::select2(pin!(mailbox.closed()), pin!(reading)).await;
     if let Select2::Second(Some(why)) = ended {
         let why = format!("{name} cannot listen to {topic}, because {why}");
         tracing::error!("{why}");

@@ -1,10 +1,6 @@
 //! The log time of a leader. It follows the monotonic clock; the wall clock only adjusts its speed (R55).
 use crate::config::LOG_TIME_SLEW;
-use corduroy_log::{
-    Log, Timestamp,
-    world::{InstantOf, World},
-};
-use openraft_rt::Instant;
+use corduroy_log::{Log, Timestamp, world::Instant};
 use std::sync::Arc;
 
 /// Returns a time that log time must have reached. With it, a simulation skips hours.
@@ -30,23 +26,23 @@ impl LogTime {
 }
 
 /// The log time of a leader. Its wall clock is the estimate of the cluster's time, which ignores a clock that is wrong.
-pub struct LeaderClock<W: World> {
+pub struct LeaderClock {
     time: LogTime,
     /// When `time` was last advanced.
-    advanced_at: InstantOf<W>,
+    advanced_at: Instant,
     floor: Option<TimeFloor>,
 }
 
-impl<W: World> LeaderClock<W> {
+impl LeaderClock {
     /// Starts at the time of the log's last batch, or at the wall clock if that is later.
-    pub fn new(log: &Log<W>, last: Timestamp, floor: Option<TimeFloor>) -> Self {
-        LeaderClock { time: LogTime::new(last, log.time().estimate), advanced_at: W::now(), floor }
+    pub fn new(log: &Log, last: Timestamp, floor: Option<TimeFloor>) -> Self {
+        LeaderClock { time: LogTime::new(last, log.time().estimate), advanced_at: Instant::now(), floor }
     }
 
     /// The current log time.
-    pub fn now(&mut self, log: &Log<W>) -> Timestamp {
-        let now = W::now();
-        let passed = now.saturating_duration_since(self.advanced_at).as_micros() as u64;
+    pub fn now(&mut self, log: &Log) -> Timestamp {
+        let now = Instant::now();
+        let passed = (now - self.advanced_at).as_micros() as u64;
         // Shorter intervals accumulate until a later call, because a tenth of them would be rounded down to almost
         // nothing.
         if passed >= 100 {

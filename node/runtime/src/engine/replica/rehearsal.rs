@@ -4,7 +4,6 @@ use crate::service::{AnyService, state::State};
 use corduroy_log::{
     Machine, PartitionId,
     backup::{BackupError, BackupReplay, Progress},
-    world::RealWorld,
 };
 use corduroy_proto::runtime as pb;
 use prost::Message as _;
@@ -69,7 +68,7 @@ impl Rehearsal {
 
     pub(crate) async fn run(
         self,
-        backup: &BackupReplay<RealWorld>,
+        backup: &BackupReplay,
         (service, id): (&str, PartitionId),
         progress: Progress<'_>,
     ) -> Result<RehearsalResult, BackupError> {

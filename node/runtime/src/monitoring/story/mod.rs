@@ -19,7 +19,7 @@ use crate::{
     service::CommandId,
     telemetry::trace::TraceContext,
 };
-use corduroy_log::{Consistency, LogError, world::World};
+use corduroy_log::{Consistency, LogError};
 use corduroy_proto::runtime as pb;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use uuid::Uuid;
@@ -60,8 +60,8 @@ pub(crate) struct Story {
 /// A partition, the index of a batch, and the number of a step in it.
 type StepId = (usize, u64, u32);
 
-struct Search<'a, W: World> {
-    partitions: Vec<Steps<'a, W>>,
+struct Search<'a> {
+    partitions: Vec<Steps<'a>>,
     /// Each step with its cause, if that is a step, too.
     found: BTreeMap<StepId, (Step, Option<StepId>)>,
     /// The partitions in which the search has seen that no step names an event.
@@ -70,7 +70,7 @@ struct Search<'a, W: World> {
 }
 
 /// Finds the story of a key. A partition that cannot be read is a gap in it.
-pub(crate) async fn find<W: World>(services: &Services<W>, question: &Question) -> Story {
+pub(crate) async fn find(services: &Services, question: &Question) -> Story {
     let mut search = Search {
         partitions: Vec::new(),
         found: BTreeMap::new(),
@@ -95,7 +95,7 @@ pub(crate) async fn find<W: World>(services: &Services<W>, question: &Question) 
     search.into_story()
 }
 
-impl<W: World> Search<'_, W> {
+impl Search<'_> {
     /// The value, or else nothing and a gap in the story.
     fn or_gap<T: Default>(&mut self, partition: usize, result: Result<T, LogError>) -> T {
         result.unwrap_or_else(|error| {
@@ -154,7 +154,7 @@ impl<W: World> Search<'_, W> {
             let (partition, cause) = match (step.source(), step.consumes()) {
                 (Some(source), _) => {
                     let is_source =
-                        |steps: &Steps<'_, W>| (steps.service, steps.partition) == (&source.topic, source.partition);
+                        |steps: &Steps<'_>| (steps.service, steps.partition) == (&source.topic, source.partition);
                     // Otherwise it is a plain topic, or may not be read.
                     let Some(partition) = self.partitions.iter().position(is_source) else { return };
                     (partition, self.partitions[partition].emitter_of(source.offset, source.time).await)

@@ -1,6 +1,6 @@
 //! Reads the steps of one partition of a service, and finds those that cause each other.
 use crate::{engine::calls::Services, service::decode_error, telemetry::trace::TraceContext};
-use corduroy_log::{Consistency, LogError, Offset, PartitionId, Record, Term, batch::Batch, world::World};
+use corduroy_log::{Consistency, LogError, Offset, PartitionId, Record, Term, batch::Batch};
 use corduroy_proto::runtime::{self as pb, query_call::What, step::Cause};
 use prost::Message as _;
 use std::{collections::HashMap, ops::Range, sync::Arc};
@@ -121,8 +121,8 @@ type IsAfter<'f> = &'f (dyn Fn(Header) -> Option<bool> + Sync);
 type Visit<'f> = &'f mut (dyn FnMut(StepBatch) -> bool + Send);
 
 /// The steps of a partition, up to the time at which this was opened.
-pub(super) struct Steps<'a, W: World> {
-    services: &'a Services<W>,
+pub(super) struct Steps<'a> {
+    services: &'a Services,
     pub(super) service: &'a str,
     pub(super) partition: u32,
     indexes: Range<u64>,
@@ -133,9 +133,9 @@ pub(super) struct Steps<'a, W: World> {
     probes: HashMap<u64, Option<Header>>,
 }
 
-impl<'a, W: World> Steps<'a, W> {
+impl<'a> Steps<'a> {
     pub(super) async fn open(
-        services: &'a Services<W>,
+        services: &'a Services,
         service: &'a str,
         partition: u32,
         consistency: Consistency,

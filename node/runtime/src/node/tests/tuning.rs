@@ -7,7 +7,7 @@ use crate::{
 };
 use corduroy_log::{
     Config, Consistency, Log, NewRecord, NewTopic,
-    testing::{DiskCall, DiskError, SimWorld},
+    testing::{DiskCall, DiskError},
 };
 use futures::future::{LocalBoxFuture, join_all};
 use std::{fmt::Debug, time::Duration};
@@ -119,14 +119,14 @@ async fn fill(sim: &ServiceSim, cluster: &SimServices, partitions: u32, batches:
     sim.sleep(SECOND).await;
     let append = |number: u32| {
         let records = vec![NewRecord::new(vec![7; 100_000]).with_key(number.to_string()); 2];
-        logs.on(1, async move |log: Log<SimWorld>| log.append(TOPIC, records).await)
+        logs.on(1, async move |log: Log| log.append(TOPIC, records).await)
     };
     record(sim, join_all((0..batches).map(append)).await);
 }
 
 /// Reads one record at a node.
 async fn read(sim: &ServiceSim, cluster: &SimServices, node: u64, offset: u64, consistency: Consistency) {
-    let read = async move |log: Log<SimWorld>| log.partition(TOPIC, 0)?.read(offset, 1, 1, consistency).await.map(drop);
+    let read = async move |log: Log| log.partition(TOPIC, 0)?.read(offset, 1, 1, consistency).await.map(drop);
     record(sim, cluster.logs().on(node, read).await);
 }
 
@@ -156,7 +156,7 @@ async fn faults(sim: &ServiceSim, cluster: &SimServices) {
     let logs = cluster.logs();
     let leader = logs.await_leader(TOPIC, 0).await;
     sim.world().set_sync_delay(leader, 3 * SECOND..=3 * SECOND);
-    let append = async |log: Log<SimWorld>| log.append(TOPIC, vec![NewRecord::new("late")]).await;
+    let append = async |log: Log| log.append(TOPIC, vec![NewRecord::new("late")]).await;
     drop(logs.on(leader, append));
     sim.sleep(3 * SECOND).await;
     cluster.kill(1);
@@ -175,6 +175,6 @@ async fn growth(sim: &ServiceSim, cluster: &SimServices) {
     fill(sim, cluster, 1, 12).await;
     cluster.join(4).await.expect("it joins");
     sim.sleep(SECOND).await;
-    record(sim, cluster.logs().on(1, async |log: Log<SimWorld>| log.set_replication(TOPIC, 4).await).await);
+    record(sim, cluster.logs().on(1, async |log: Log| log.set_replication(TOPIC, 4).await).await);
     sim.sleep(4 * SECOND).await;
 }

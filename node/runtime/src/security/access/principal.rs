@@ -3,7 +3,7 @@ use super::{AccessLease, CLUSTER_KEY, MAP_DELAY, NotSignedIn, Right, Rules};
 use crate::{program, security::keys::Security};
 use corduroy_log::{
     AccessGrant, Log, ProducerId, Timestamp, check_name,
-    world::{Clock as _, World},
+    world::{self, Clock as _},
 };
 use corduroy_tls::Token;
 use std::{sync::Arc, time::Duration};
@@ -126,7 +126,7 @@ impl Principal {
     }
 
     /// Whether a renewal has replaced its token.
-    pub(crate) fn is_replaced<W: World>(&self, log: &Log<W>) -> bool {
+    pub(crate) fn is_replaced(&self, log: &Log) -> bool {
         let Source::Grant(token, _) = &self.source else { return false };
         log.access_grant(&self.name).is_none_or(|grant| grant.token_hash != *token)
     }
@@ -137,7 +137,7 @@ impl Principal {
     }
 
     /// The principal with this name, as this node knows it. `None`: it has no grant, or an expired one.
-    pub fn named<W: World>(log: &Log<W>, name: &str) -> Option<Self> {
+    pub fn named(log: &Log, name: &str) -> Option<Self> {
         if name == CLUSTER_KEY {
             return Some(Principal::cluster_key());
         }
@@ -215,7 +215,7 @@ impl Principal {
 
     /// Updates its rules to those that it has now. If its token was revoked, or its token or session has expired, it has
     /// none.
-    pub fn renew<W: World>(&mut self, log: &Log<W>) {
+    pub fn renew(&mut self, log: &Log) {
         let has_ended = self.session_end.is_some_and(|end| log.env().clock.now() >= end);
         let grant = match &self.source {
             _ if has_ended => None,
@@ -242,7 +242,7 @@ impl Principal {
     }
 
     /// Resolves when the principal does not have a right any more, or this node cannot confirm it. Streams end then.
-    pub async fn access_lost<W: World>(&self, log: &Log<W>, right: Right<'_>) -> AccessDenied {
+    pub async fn access_lost(&self, log: &Log, right: Right<'_>) -> AccessDenied {
         let mut principal = self.clone();
         loop {
             // Created before the check, so that it sees every later change.
@@ -251,17 +251,13 @@ impl Principal {
             if let Err(denied) = principal.require(right).and(principal.check_lease()) {
                 return denied;
             }
-            let _ = W::timeout(EXPIRY_CHECK, changed).await;
+            let _ = world::timeout(EXPIRY_CHECK, changed).await;
         }
     }
 
     /// Checks at the leader of a partition whether the principal with this name has a right. The node that received the
     /// request has checked it already, so this node waits for its own cluster map before it refuses.
-    pub(crate) async fn require_again<W: World>(
-        log: &Log<W>,
-        name: &str,
-        right: Right<'_>,
-    ) -> Result<(), AccessDenied> {
+    pub(crate) async fn require_again(log: &Log, name: &str, right: Right<'_>) -> Result<(), AccessDenied> {
         let unknown = || Principal { name: name.into(), rules: Rules::default(), ..Principal::anyone() };
         let check = || Principal::named(log, name).unwrap_or_else(unknown).require(right);
         let allowed = async {
@@ -273,7 +269,7 @@ impl Principal {
                 changed.await;
             }
         };
-        W::timeout(MAP_DELAY, allowed).await.or_else(|_| check())
+        world::timeout(MAP_DELAY, allowed).await.or_else(|_| check())
     }
 }
 
@@ -290,7 +286,7 @@ impl Principal {
 mod tests {
     use super::*;
     use crate::security::keys::tests::security;
-    use corduroy_log::testing::{Sim, SimCluster, SimWorld};
+    use corduroy_log::testing::{Sim, SimCluster};
     use corduroy_tls::ClusterKey;
     use std::time::SystemTime;
 
@@ -360,13 +356,13 @@ mod tests {
         sim.run(async {
             let cluster = SimCluster::new(&sim, 1);
             cluster.start().await;
-            let streams = cluster.on(1, async |log: Log<SimWorld>| {
+            let streams = cluster.on(1, async |log: Log| {
                 let expires = Timestamp(log.env().clock.now().0 + 100_000_000);
                 log.grant_access(grant("ada", &["read:orders"], Some(expires))).await.expect("a majority runs");
                 let ada = Principal::named(&log, "ada").expect("it was just created");
                 let changes = async {
                     for rule in ["read:*", "metrics"] {
-                        SimWorld::sleep(Duration::from_secs(1)).await;
+                        world::sleep(Duration::from_secs(1)).await;
                         log.change_access("ada", vec![rule.into()]).await.expect("a majority runs");
                     }
                 };

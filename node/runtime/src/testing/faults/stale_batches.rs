@@ -6,7 +6,7 @@
 use crate::testing::SimServices;
 use corduroy_log::{
     CommandBatch, Log, LogError, Term, WriteOutcome,
-    testing::{Probe, SimWorld, command_batch_in},
+    testing::{Probe, command_batch_in},
 };
 use futures::StreamExt as _;
 use std::ops::Range;
@@ -54,7 +54,7 @@ pub(super) async fn propose(cluster: &SimServices, topic: &'static str, partitio
 
 type Outcome = (CommandBatch, Result<WriteOutcome, LogError>);
 
-async fn on_leader(log: &Log<SimWorld>, topic: &str, partition: u32) -> Result<Vec<Outcome>, LogError> {
+async fn on_leader(log: &Log, topic: &str, partition: u32) -> Result<Vec<Outcome>, LogError> {
     let partition = log.partition(topic, partition)?;
     let Range { start, end } = partition.offsets(corduroy_log::Consistency::Stale).await?;
     let mut decided = Vec::new();

@@ -8,10 +8,7 @@ use crate::{
     engine::calls::{CommandError, Services},
     service::{At, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract, protobuf},
 };
-use corduroy_log::{
-    Log, NewRecord, NewTopic, NodeId,
-    testing::{SimWorld, rounds},
-};
+use corduroy_log::{Log, NewRecord, NewTopic, NodeId, testing::rounds};
 use futures::future::join_all;
 use prost::Message as _;
 use std::{cell::Cell, sync::Arc, time::Duration};
@@ -46,7 +43,7 @@ async fn count(cluster: &SimServices) -> u64 {
 /// Reads the counter at one of the nodes. `None`: the node has just left the cluster.
 async fn read(cluster: &SimServices, number: u64) -> Option<u64> {
     let running = cluster.logs().running();
-    let get = async |services: Services<SimWorld>| services.get::<Counter>("a", Consistency::Linearizable).await;
+    let get = async |services: Services| services.get::<Counter>("a", Consistency::Linearizable).await;
     let found = cluster.on(running[number as usize % running.len()], get).await?;
     Some(found.expect("a replica answers").value.unwrap_or_default())
 }
@@ -87,7 +84,7 @@ fn commands_take_effect_once_while_their_leader_moves_to_new_node() {
             };
             let moving = async {
                 let is_removed = async || {
-                    let remove = async move |log: Log<SimWorld>| log.remove_node(old).await;
+                    let remove = async move |log: Log| log.remove_node(old).await;
                     cluster.logs().on(new, remove).await.expect("the new node runs").is_ok()
                 };
                 wait_until(sim, "the leader's node may be removed", is_removed).await;
@@ -119,7 +116,7 @@ fn replica_is_freed_when_it_moves_away_and_complete_when_it_returns() {
         let cluster = sim.cluster(3, |node| node.service(Counter)).await;
         assert_eq!(count(&cluster).await, 1);
         for (replicas, counted) in [(1, 2), (3, 3)] {
-            let alter = async move |log: Log<SimWorld>| log.set_replication(Counter::NAME, replicas).await;
+            let alter = async move |log: Log| log.set_replication(Counter::NAME, replicas).await;
             cluster.logs().on(1, alter).await.expect("node 1 runs").expect("there are three nodes");
             wait_until(sim, "the replicas have moved", async || hosts(&cluster).len() == replicas as usize).await;
             assert_eq!(count(&cluster).await, counted);
@@ -219,7 +216,7 @@ fn effects_too_large_for_one_entry_do_not_stop_a_service() {
         let cluster = sim.cluster_with(3, |node| node.service(Amplifier), small).await;
         cluster.logs().create_topic(NewTopic::new("work", 1)).await.expect("created");
         let totals = async || {
-            let totals = async |services: Services<SimWorld>| {
+            let totals = async |services: Services| {
                 let events = services.partition_state::<Amplifier>(0, Consistency::Linearizable).await.ok()?.value;
                 Some((events, services.registry.dead_letters().first()?.2.len()))
             };

@@ -15,8 +15,7 @@ use crate::{
 };
 use corduroy_log::{
     Consistency, NewRecord, NewTopic, NodeId, Timestamp,
-    testing::SimWorld,
-    world::{World as _, panic_message},
+    world::{self, panic_message},
 };
 use futures::{
     FutureExt as _,
@@ -118,7 +117,7 @@ fn add_faults(
             let fault =
                 lock(&history).effect_faults.last().copied().filter(|fault| may_fail || *fault == EffectFault::Delay);
             let one_way = if fault == Some(EffectFault::Delay) { 1000 * MS } else { 10 * MS }.min(timeout / 3);
-            SimWorld::sleep(one_way).await;
+            world::sleep(one_way).await;
             let result = match fault {
                 Some(EffectFault::Fail) => Err("FAULT: the call does not arrive".into()),
                 _ => call.await.unwrap_or_else(|panic| {
@@ -135,7 +134,7 @@ fn add_faults(
             };
             let effect = shown(Content::of_effect(name, &timer.command));
             lock(&history).note("outside", &format!("{effect} for {} -> {answer}{remark}", timer.key));
-            SimWorld::sleep(one_way).await;
+            world::sleep(one_way).await;
             if fault == Some(EffectFault::LoseResult) { Err("the answer was lost".into()) } else { result }
         })
     });

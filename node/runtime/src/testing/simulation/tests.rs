@@ -10,11 +10,7 @@ use crate::{
     },
     testing::{Rules, ServiceSim, SimServices, driver::Simulator as _, sim::lock},
 };
-use corduroy_log::{
-    NewRecord, NewTopic,
-    testing::{SimWorld, rounds},
-    world::World as _,
-};
+use corduroy_log::{NewRecord, NewTopic, testing::rounds, world};
 use corduroy_proto::runtime::{DeadLetter, query_call};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -355,7 +351,7 @@ fn effects_wait_for_their_commit_and_for_a_free_place() {
         let seen = calls.clone();
         let function = async move |_: Job<Mail>| {
             *lock(&seen) += 1;
-            SimWorld::sleep(2 * SECOND).await;
+            world::sleep(2 * SECOND).await;
             Ok(Command::Tick)
         };
         let cluster = sim.cluster(1, move |node| node.service(Post).effect(function.clone())).await;

@@ -9,7 +9,7 @@ use crate::{
 use corduroy_log::{
     Config, Log, NewTopic, NodeId, Retention,
     backup::RestoreSource,
-    testing::{Probe, SimCluster, SimWorld},
+    testing::{Probe, SimCluster},
 };
 use futures::future::{join, join_all};
 use std::{
@@ -95,7 +95,7 @@ impl Deployment {
         self.cluster.restart(machine).await;
     }
 
-    fn log(&self, machine: NodeId) -> Log<SimWorld> {
+    fn log(&self, machine: NodeId) -> Log {
         self.cluster.logs().log(machine).expect("it runs")
     }
 
@@ -124,7 +124,7 @@ fn binary_is_split_under_load_and_each_command_counts_once() {
             let nodes = Deployment::start(sim, 3, &["cm", "cm", "cm", "c", "c", "c"], 1, config).await;
             let cluster = &nodes.cluster;
             let retention = Retention { age: Some(SECOND), bytes: None };
-            let retain = async move |log: Log<SimWorld>| log.set_retention("counter", retention).await;
+            let retain = async move |log: Log| log.set_retention("counter", retention).await;
             cluster.logs().on(1, retain).await.expect("it runs").expect("the map has a majority");
             let is_done = Cell::new(false);
             let load = async {
@@ -242,10 +242,7 @@ fn voters_that_leave_or_die_are_replaced() {
         let nodes = Deployment::start(sim, 7, &[""; 7], 1, ServiceConfig::default()).await;
         let logs = nodes.cluster.logs();
         assert_eq!(nodes.voters(7), [1, 2, 3, 4, 5]);
-        logs.on(7, async |log: Log<SimWorld>| log.remove_node(1).await)
-            .await
-            .expect("it runs")
-            .expect("the map has a majority");
+        logs.on(7, async |log: Log| log.remove_node(1).await).await.expect("it runs").expect("the map has a majority");
         wait_until(sim, "node 1 has left", async || logs.log(1).is_none()).await;
         logs.kill(2);
         sim.sleep(8 * SECOND).await;
@@ -254,7 +251,7 @@ fn voters_that_leave_or_die_are_replaced() {
         assert_eq!(nodes.voters(7), [3, 4, 5, 6, 7]);
         (3..=4).for_each(|machine| logs.kill(machine));
         sim.sleep(2 * SECOND).await;
-        logs.on(7, async |log: Log<SimWorld>| log.confirm_access().await)
+        logs.on(7, async |log: Log| log.confirm_access().await)
             .await
             .expect("it runs")
             .expect("the map has a majority");
@@ -269,7 +266,7 @@ fn new_service_waits_for_three_nodes_which_stay_ready() {
             nodes.update(machine, "cm").await;
             sim.sleep(2 * SECOND).await;
             let options = CommandOptions::new(nodes.cluster.id());
-            let send = async move |services: Services<SimWorld>| services.command::<Counter>("a", &1, &options).await;
+            let send = async move |services: Services| services.command::<Counter>("a", &1, &options).await;
             let refusal =
                 nodes.cluster.on(machine, send).await.expect("it runs").expect_err("too few nodes").to_string();
             assert!(refusal.contains(&format!("needs 3 nodes to start, and has {machine}")), "{refusal}");

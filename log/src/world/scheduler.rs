@@ -1,0 +1,41 @@
+//! How a simulation takes the place of tokio on its thread.
+//!
+//! openraft spawns and sleeps by functions without a receiver, so the scheduler cannot be a part of [`Env`](super::Env). Like a tokio
+//! runtime, it belongs to the thread.
+use super::Instant;
+use crate::halt::Halt;
+use futures::future::BoxFuture;
+use std::cell::Cell;
+
+/// Runs tasks and timers in virtual time.
+pub(crate) trait Scheduler {
+    /// Reads the monotonic clock of the node whose code is running.
+    fn now(&self) -> Instant;
+
+    /// Resolves when that clock reaches `deadline`.
+    fn sleep_until(&self, deadline: Instant) -> BoxFuture<'static, ()>;
+
+    /// Starts a task of that node.
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+
+    /// Random bits for the election timeouts of openraft.
+    fn next_u64(&self) -> u64;
+
+    /// Marks that node as dead.
+    fn halt(&self, reason: Halt);
+}
+
+thread_local! {
+    static SCHEDULER: Cell<Option<&'static dyn Scheduler>> = const { Cell::new(None) };
+}
+
+/// The scheduler of the simulation that runs on this thread. `None`: tasks run on tokio.
+pub(super) fn simulation() -> Option<&'static dyn Scheduler> {
+    SCHEDULER.get()
+}
+
+/// Sets the scheduler of this thread, and returns the previous one.
+#[cfg(feature = "testing")]
+pub(crate) fn replace_scheduler(scheduler: Option<&'static dyn Scheduler>) -> Option<&'static dyn Scheduler> {
+    SCHEDULER.replace(scheduler)
+}
