@@ -8,6 +8,7 @@ use corduroy_benches::value;
 use corduroy_log::{
     ClusterId, Env, Limits, LogId, PartitionId,
     wal::{EntryKind, PartitionLog, Wal, WalEntry, WalOptions},
+    world::Halter,
 };
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use std::time::{Duration, Instant};
@@ -47,6 +48,7 @@ impl WalFixture {
             hot_tail_total_bytes: limits.hot_tail_total_bytes,
             index_cache_bytes: limits.index_cache_bytes,
             supply: None,
+            halter: Halter::default(),
         };
         let wal = Wal::open(&Env::real().disk, options).expect("the directory is empty");
         let log = |number| wal.partition(PartitionId::new(1, number));

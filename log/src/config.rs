@@ -9,6 +9,7 @@ use crate::{
     refusals::ConnectionAudit,
     telemetry::Recorder,
     timing::{DiskTimeouts, Timing},
+    world::OnHalt,
 };
 use corduroy_proto::v1::ServiceBuild;
 use std::path::PathBuf;
@@ -71,6 +72,8 @@ pub struct Config {
     pub audit: ConnectionAudit,
     /// Gets the [metrics](crate::telemetry). Default: the global recorder.
     pub recorder: Recorder,
+    /// What a [`Halt`](crate::Halt) does. Default: it ends the process.
+    pub on_halt: OnHalt,
 }
 
 impl Config {
@@ -95,6 +98,7 @@ impl Config {
             calls: Calls::default(),
             audit: ConnectionAudit::default(),
             recorder: Recorder::default(),
+            on_halt: OnHalt::default(),
         }
     }
 

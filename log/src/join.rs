@@ -22,7 +22,7 @@ use crate::{
         Identity,
         recover::{disk_failed, io_error},
     },
-    world::{self, Disk, DiskFile, Env, Instant, Net, Rng},
+    world::{self, Disk, Env, Instant, Net},
 };
 use corduroy_proto::v1::{self as pb, JoiningNode, NodeRegistered};
 use openraft_rt::Select2;

@@ -116,7 +116,7 @@ pub use self::{
     timing::{DiskTimeouts, Timing},
     topic::{TOPIC_NAME_BYTES, Topic, check_name, check_topic_name},
     vitals::ClusterTime,
-    world::Env,
+    world::{Env, OnHalt},
 };
 pub use corduroy_proto::{
     Ack, Consistency, Cursor, Header, KeyPage, NewRecord, NewTopic, Record, Retention, TimeOffset, Timestamp,

@@ -18,7 +18,7 @@ use crate::{
     partition::{BlockRepair, CopyLimit, NodeContext, bounds_request},
     raft,
     wal::{DamagedPayload, FileId, ScrubPosition, Wal},
-    world::{self, Clock as _, Instant},
+    world::{self, Instant},
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -26,7 +26,6 @@ use corduroy_proto::{
     v1::{peer_request, peer_response},
 };
 use futures::{StreamExt as _, future::join, stream::FuturesUnordered};
-use openraft_rt::AsyncRuntime;
 use std::{io, sync::Arc, time::Duration};
 
 /// Pause after a round that has left damage.
@@ -81,7 +80,10 @@ async fn repair_wal(controller: Arc<Controller>, balancer: Arc<LeadershipBalance
             match repair(host, damaged).await {
                 Ok(is_gone) => is_done &= is_gone,
                 Err(error) => {
-                    return world::halt(Halt::DiskFailed(format!("cannot repair {}: {error}", damaged.what)));
+                    return host
+                        .wal
+                        .halter()
+                        .halt(Halt::DiskFailed(format!("cannot repair {}: {error}", damaged.what)));
                 }
             }
         }
@@ -91,7 +93,7 @@ async fn repair_wal(controller: Arc<Controller>, balancer: Arc<LeadershipBalance
             host.vitals.leave();
             host.peers.announce(host.vitals.own_condition());
             balancer.transfer_all().await;
-            return world::halt(reason);
+            return host.wal.halter().halt(reason);
         }
         if !is_done {
             world::sleep(RETRY_PAUSE).await;

@@ -3,7 +3,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
 /// Ends the tasks of a log.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct StopSignal {
     flag: AtomicBool,
     changed: Notify,

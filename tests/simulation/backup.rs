@@ -8,7 +8,6 @@ use corduroy_log::{
     testing::{Corruption, Sim, SimCluster},
     world,
 };
-use openraft_rt::AsyncRuntime as _;
 use std::{
     ops::Range,
     path::{Path, PathBuf},

@@ -11,7 +11,6 @@ use corduroy_log::{
     testing::{Sim, SimCluster, rounds},
     world,
 };
-use openraft_rt::AsyncRuntime;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{

@@ -6,7 +6,6 @@ use corduroy_log::{
     wal::Space,
     world,
 };
-use openraft_rt::AsyncRuntime;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{

@@ -5,7 +5,6 @@ use corduroy_log::{
     testing::{Sim, SimCluster, SimLink, rounds},
     world,
 };
-use openraft_rt::AsyncRuntime;
 use std::{
     collections::BTreeMap,
     sync::{

@@ -4,7 +4,6 @@ use corduroy_log::{
     testing::{Sim, SimCluster},
     world,
 };
-use openraft_rt::AsyncRuntime;
 use std::{
     sync::{
         Arc, Mutex,

@@ -7,7 +7,6 @@ use corduroy_log::{
     CLUSTER_TOPIC, Log, LogError, NewRecord, NewTopic, NodeId, Retention, RetentionDelay,
     backup::RestoreSource,
     testing::{Sim, SimCluster, SimLink},
-    world::Clock as _,
 };
 use std::time::Duration;
 

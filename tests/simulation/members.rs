@@ -7,7 +7,6 @@ use corduroy_log::{
 };
 use corduroy_proto::v1::{ClusterEvent, PartitionPlanned, cluster_event::Event};
 use futures::future::{join, join_all, pending, select};
-use openraft_rt::AsyncRuntime;
 use prost::Message as _;
 use std::{cell::Cell, pin::pin, time::Duration};
 

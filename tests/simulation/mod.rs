@@ -7,6 +7,7 @@ mod compaction;
 mod disks;
 mod failover;
 mod forwarding;
+mod halts;
 mod isolation;
 mod join;
 mod kept;

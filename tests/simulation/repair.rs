@@ -11,7 +11,6 @@ use corduroy_log::{
     offline::{DumpEnd, dump},
     testing::{Corruption, Sim, SimCluster},
     wal::read_offline,
-    world::{Disk as _, DiskFile as _},
 };
 use std::{
     path::{Path, PathBuf},

@@ -8,7 +8,7 @@ use corduroy_log::{
     testing::{Corruption, Probe, Sim, SimCluster, SimLink, rounds},
     view::{RebuildReason, ViewReader},
     wal::{Space, read_offline},
-    world::{Direction, ViewStore as _, Views as _},
+    world::Direction,
 };
 use corduroy_proto::v1::{ClusterEvent, PartitionPlanned, cluster_event::Event};
 use prost::Message as _;

@@ -23,7 +23,6 @@ use corduroy_runtime::{
     service::Contract as _,
     testing::{ServiceSim, SimServices},
 };
-use openraft_rt::AsyncRuntime as _;
 use std::{fmt, panic::AssertUnwindSafe, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);

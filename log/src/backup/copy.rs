@@ -19,7 +19,7 @@ use crate::{
     log::Log,
     partition::checkpoint::has_whole_history,
     wal::lock_offline,
-    world::{self, Clock as _, Disk, DiskFile as _, Env, Instant},
+    world::{self, Disk, Env, Instant},
 };
 use bytes::Bytes;
 use corduroy_proto::{

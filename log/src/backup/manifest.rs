@@ -1,9 +1,6 @@
 //! `backup.toml`, which names the files of a backup and says how far each is valid.
 use super::{BackupError, damaged, failed, file::LogFile};
-use crate::{
-    id::ClusterId,
-    world::{Disk, DiskFile},
-};
+use crate::{id::ClusterId, world::Disk};
 use corduroy_proto::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::path::Path;

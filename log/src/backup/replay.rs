@@ -11,7 +11,7 @@ use crate::{
         AppliedState, Checkpoints, FoldOptions, Machine, Owner, ReceivedSnapshot, checkpoint::has_whole_history,
         fold::SnapshotError,
     },
-    world::Disk,
+    world::{Disk, Halter, OnHalt},
 };
 use std::{path::Path, sync::Arc};
 
@@ -34,7 +34,11 @@ impl BackupReplay {
         let mut log = log.ok_or("it has no cluster map").map_err(damaged(dir))?;
         let map = read_map(&mut log.read, &log.path)?.map;
         let owner = Owner { cluster: source.cluster(), node: 0, incarnation: [0; 16] };
-        Ok(BackupReplay { source, map, checkpoints: Checkpoints::open(disk.clone(), scratch, owner)? })
+        Ok(BackupReplay {
+            source,
+            map,
+            checkpoints: Checkpoints::open(disk.clone(), scratch, owner, Halter::new(OnHalt::stop_log()))?,
+        })
     }
 
     /// The partitions of all services, each with the name of its service.

@@ -23,7 +23,7 @@ use crate::{
     },
     raft,
     wal::{EntryKind, Identity, PartitionLog, Wal, WalEntry, WalOptions, frame::HEADER_LEN},
-    world::{Clock as _, Disk, Env, Rng as _},
+    world::{Disk, Env, Halter, OnHalt},
 };
 use corduroy_proto::{
     NewRecord, Timestamp,
@@ -132,7 +132,7 @@ pub async fn restore(
     let (mut identity, _lock) = Identity::open(disk.as_ref(), dir, cluster, node.id, node.incarnation)?;
     let config = Config { limits: request.limits.clone(), ..Config::new(dir, cluster, node.id, Vec::new()) };
     let owner = Owner { cluster, node: node.id, incarnation: node.incarnation };
-    let checkpoints = Checkpoints::open(disk.clone(), dir, owner)?;
+    let checkpoints = Checkpoints::open(disk.clone(), dir, owner, Halter::new(OnHalt::stop_log()))?;
     let wal = Wal::open(disk, WalOptions { hot_tail_bytes: 0, supply: None, ..wal_options(&config) })?;
     let replica = |(id, topic, source): (PartitionId, &str, SourceLog)| {
         let options = map.topics.get(topic).map(|plan| plan.options()).unwrap_or_default();

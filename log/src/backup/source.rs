@@ -12,7 +12,7 @@ use crate::{
     partition::{FoldOptions, checkpoint::BaseImage},
     raft::log_id_to_wire,
     wal::{LogHash, OfflinePartition, WalEntry, frame::HEADER_LEN, lock_offline},
-    world::{Disk, DiskFile as _, DiskLock},
+    world::{Disk, DiskLock},
 };
 use corduroy_proto::{Timestamp, v1 as pb};
 use std::{

@@ -9,7 +9,7 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     limits::MAX_MEMBERS,
     partition::{CommittedEntry, Machine, MachineImage, Table},
-    world,
+    world::{self, Halter},
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -340,9 +340,15 @@ pub(crate) struct ClusterMap {
     map: Mutex<Map>,
     changed: Notify,
     removals: AtomicU64,
+    /// Called for an event that this build does not know.
+    halter: Halter,
 }
 
 impl ClusterMap {
+    pub(crate) fn new(halter: Halter) -> Self {
+        ClusterMap { halter, ..ClusterMap::default() }
+    }
+
     pub(crate) fn get(&self) -> MutexGuard<'_, Map> {
         self.map.lock().expect("folding does not panic")
     }
@@ -392,7 +398,7 @@ impl Machine for MapUpdater {
         match cluster_events(base, batch) {
             Ok(facts) => facts.into_iter().for_each(|(offset, event)| self.map.get().apply(offset, event)),
             // Skipping an event of a later version would make the maps of the nodes differ.
-            Err(what) => world::halt(Halt::UnknownEntry(format!("_cluster/0: {what}"))),
+            Err(what) => self.map.halter.halt(Halt::UnknownEntry(format!("_cluster/0: {what}"))),
         }
         self.map.publish();
     }
@@ -418,7 +424,7 @@ impl Machine for MapUpdater {
     }
 
     fn detached(&self) -> Option<Box<dyn Machine>> {
-        Some(Arc::new(ClusterMap::default()).machine())
+        Some(Arc::new(ClusterMap::new(self.map.halter.clone())).machine())
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     partition::Partition,
     peer::MemberList as _,
     vitals::GroupMembership,
-    world::{self, Clock},
+    world,
 };
 use corduroy_proto::v1::{NodeRemoved, cluster_event::Event};
 use layout::{NodeStates, next_plans, wait_reasons};

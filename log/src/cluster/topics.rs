@@ -5,7 +5,7 @@ use crate::{
     id::{NodeId, PartitionId},
     partition::AppendOptions,
     topic::{Topic, check_retention},
-    world::{self, Instant, Rng},
+    world::{self, Instant},
 };
 use bytes::Bytes;
 use corduroy_proto::{

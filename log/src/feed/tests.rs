@@ -10,7 +10,6 @@ use crate::{
 };
 use corduroy_proto::{Consistency, Record};
 use futures::{FutureExt as _, StreamExt as _};
-use openraft_rt::AsyncRuntime as _;
 use std::{
     sync::{Arc, Mutex},
     time::Duration,

@@ -92,7 +92,7 @@ pub(crate) async fn watch(vitals: Arc<Vitals>, peers: Arc<Peers>, hosted: Arc<Ho
         let timeouts = watch.vitals.timeouts();
         let waited = watch.vitals.disk_busy_for().unwrap_or_default();
         if waited > timeouts.failed {
-            world::halt(Halt::DiskFailed(format!(
+            watch.vitals.halt(Halt::DiskFailed(format!(
                 "the disk has not finished a write within {waited:.1?}; the limit is {:?}",
                 timeouts.failed
             )));

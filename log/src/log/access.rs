@@ -1,6 +1,6 @@
 //! Reads and changes the access grants of the cluster.
 use super::Log;
-use crate::{access::AccessGrant, cluster::CLUSTER_TOPIC, error::LogError, world::Clock as _};
+use crate::{access::AccessGrant, cluster::CLUSTER_TOPIC, error::LogError};
 use corduroy_proto::{
     Consistency, Timestamp,
     v1::{AccessChanged, AccessRenewed, AccessRevoked, ReplacedToken, cluster_event::Event},

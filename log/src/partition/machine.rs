@@ -49,7 +49,7 @@ pub enum TableImage {
 /// A state machine that every replica of a partition runs over its log, in log order. Its state is part of the partition's checkpoints.
 ///
 /// It must be deterministic: every replica must reach the same state, so it may use neither clock nor randomness. It cannot refuse an entry
-/// and must not panic. If it does not know the kind of an entry, it must stop the node by [`Tasks::halt`](crate::world::Tasks::halt) with
+/// and must not panic. If it does not know the kind of an entry, it must stop the node by [`Halter::halt`](crate::world::Halter::halt) with
 /// [`Halt::UnknownEntry`](crate::halt::Halt::UnknownEntry).
 pub trait Machine: Send {
     /// Applies an entry. It gets all accepted batches with records, and all accepted command batches.

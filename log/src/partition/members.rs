@@ -9,7 +9,6 @@ use crate::{
 };
 use corduroy_proto::v1::WithoutNode;
 use openraft::{EntryPayload, Membership, Precondition, async_runtime::watch::WatchReceiver, impls::EmptyNode};
-use openraft_rt::Instant;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

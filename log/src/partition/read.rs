@@ -20,7 +20,6 @@ use openraft::{
     EntryPayload, LinearizerOption,
     error::{LinearizableReadError, RaftError},
 };
-use openraft_rt::AsyncRuntime;
 use std::{ops::Range, sync::Arc, time::Duration};
 
 /// Approximate bytes of entries to read at once.

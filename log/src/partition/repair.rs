@@ -9,7 +9,6 @@ use super::{
 use crate::{error::LogError, id::NodeId, world};
 use bytes::Bytes;
 use corduroy_proto::v1::{self as pb, peer_request, peer_response};
-use openraft_rt::AsyncRuntime;
 use std::{io, time::Duration};
 
 /// Time limit for the answer of a node.

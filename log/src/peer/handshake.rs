@@ -149,6 +149,11 @@ impl PeerDirectory {
         self.wal.stats().durable_sequence
     }
 
+    /// Halts this node.
+    pub(crate) fn halt(&self, reason: Halt) {
+        self.wal.halter().halt(reason);
+    }
+
     /// Marks this node's data directory as lost or outdated, so that no later start uses it.
     pub(crate) fn mark_lost(&self, why: &str) {
         if let Err(error) = self.wal.mark_lost(why) {

@@ -374,7 +374,7 @@ fn handle_refusal(directory: &PeerDirectory, peer: NodeId, refused: &Refused) ->
     let mut detail = format!("node {peer} refuses this node: {}", refused.detail);
     if ends_node(refused.refusal()) {
         if directory.is_proven(peer, refused) {
-            world::halt(match refused.refusal() {
+            directory.halt(match refused.refusal() {
                 Refusal::Removed => Halt::Removed(refused.detail.clone()),
                 _ => {
                     directory.mark_lost(&detail);

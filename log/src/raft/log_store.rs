@@ -12,7 +12,7 @@ use crate::{
     halt::Halt,
     id::{LogId, NodeId, Term, Vote},
     wal::{EntryKind, PartitionLog, WalEntry},
-    world,
+    world::{self, Halter},
 };
 use futures::{Stream, stream};
 use openraft::{
@@ -20,7 +20,6 @@ use openraft::{
     alias::{EntryOf, LogIdOf, VoteOf},
     storage::{IOFlushed, RaftLogStorage},
 };
-use openraft_rt::AsyncRuntime;
 use std::{
     fmt::Debug,
     io,
@@ -54,7 +53,10 @@ impl LogStore {
     /// Reads entries of a range: at least one if it has any, about `max_bytes` of payload.
     pub(crate) fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<EntryOf<TypeConfig>>> {
         let entries = self.wal.entries(range, max_bytes)?;
-        entries.into_iter().map(|entry| entry_from_wal(entry).map_err(unusable)).collect()
+        entries
+            .into_iter()
+            .map(|entry| entry_from_wal(entry).map_err(|error| unusable(error, self.wal.halter())))
+            .collect()
     }
 
     /// As [`LogStore::read`], but waits for the repair of damaged entries.
@@ -156,8 +158,8 @@ fn missing(index: u64) -> io::Error {
 }
 
 /// An intact entry that this build cannot read halts the node. If it were skipped, the replicas would differ.
-fn unusable(error: EntryError) -> io::Error {
-    world::halt(Halt::UnknownEntry(error.to_string()));
+fn unusable(error: EntryError, halter: &Halter) -> io::Error {
+    halter.halt(Halt::UnknownEntry(error.to_string()));
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 

@@ -5,7 +5,7 @@ use crate::{
     id::{ClusterId, PartitionId},
     partition::{AppliedState, Checkpoints, FoldOptions, Owner, ReceivedSnapshot},
     wal::{Wal, WalOptions},
-    world::Env,
+    world::{Env, Halter},
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
@@ -40,6 +40,7 @@ impl StoreBuilder<Config, LogStore, SuiteMachine, (tempfile::TempDir, Wal)> for 
             hot_tail_total_bytes: 0,
             index_cache_bytes: 0,
             supply: None,
+            halter: Halter::default(),
         };
         let wal = Wal::open(&Env::real().disk, options).unwrap();
         // The other partition, whose frames in the same segments must be ignored.
@@ -49,7 +50,7 @@ impl StoreBuilder<Config, LogStore, SuiteMachine, (tempfile::TempDir, Wal)> for 
             .unwrap();
         let log = LogStore::new(wal.partition(PartitionId::new(1, 1)), super::CommitClock::new(1, Arc::default()));
         let owner = Owner { cluster: ClusterId([7; 16]), node: 1, incarnation: [8; 16] };
-        let checkpoints = Checkpoints::open(Env::real().disk, dir.path(), owner).unwrap();
+        let checkpoints = Checkpoints::open(Env::real().disk, dir.path(), owner, Halter::default()).unwrap();
         let applied = Arc::new(AppliedState::new(FoldOptions::default(), None));
         let inner = StateMachine::new(applied.clone(), log.clone(), checkpoints.clone());
         let machine = SuiteMachine { inner, applied, checkpoints, current: Arc::default() };

@@ -13,7 +13,7 @@ use crate::{
     testing::Sim,
     timing::DiskTimeouts,
     wal::{Identity, Wal, WalOptions},
-    world::{Net as _, Purpose},
+    world::{Halter, Purpose},
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -50,6 +50,7 @@ fn node(sim: &Sim) -> Arc<ServerContext> {
         hot_tail_total_bytes: 4 << 10,
         index_cache_bytes: 256,
         supply: None,
+        halter: Halter::default(),
     };
     let wal = Wal::open(&disk, options).unwrap();
     let map = Arc::default();

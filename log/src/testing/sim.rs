@@ -12,7 +12,6 @@ use crate::{
     id::NodeId,
     world::{self, Env},
 };
-use openraft_rt::AsyncRuntime as _;
 use std::{
     fmt,
     future::Future,
@@ -121,7 +120,7 @@ impl Sim {
     }
 
     /// Runs a future as a task of the node. Tasks it spawns belong to the node, too. All of them end when the node
-    /// dies; the handle then resolves to [`super::TaskError::Cancelled`].
+    /// dies; the handle then resolves to [`TaskError::Cancelled`](crate::world::TaskError::Cancelled).
     pub fn spawn_on<F>(&self, node: NodeId, future: F) -> TaskHandle<F::Output>
     where
         F: Future + Send + 'static,

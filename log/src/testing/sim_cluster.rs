@@ -14,7 +14,6 @@ use crate::{
     world,
 };
 use corduroy_proto::{Ack, NewRecord, NewTopic};
-use openraft_rt::AsyncRuntime as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,

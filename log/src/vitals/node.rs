@@ -5,6 +5,7 @@ use super::{
     leaders::Leaders,
 };
 use crate::{
+    halt::Halt,
     id::NodeId,
     telemetry::Telemetry,
     timing::DiskTimeouts,
@@ -93,6 +94,11 @@ impl Vitals {
     /// For how long the disk has been working on the current write. `None`: it is idle.
     pub(crate) fn disk_busy_for(&self) -> Option<Duration> {
         self.wal.disk_busy_time()
+    }
+
+    /// Halts this node.
+    pub(crate) fn halt(&self, reason: Halt) {
+        self.wal.halter().halt(reason);
     }
 
     /// The state of this node's free disk space.
@@ -268,6 +274,7 @@ mod tests {
         testing::Sim,
         vitals::VoterSets,
         wal::{EntryKind, WalEntry, WalOptions},
+        world::Halter,
     };
     use bytes::Bytes;
 
@@ -283,6 +290,7 @@ mod tests {
             hot_tail_total_bytes: 0,
             index_cache_bytes: 0,
             supply: None,
+            halter: Halter::default(),
         };
         let wal = Wal::open(&sim.env(1).disk, options).expect("opens");
         let vitals = Vitals::new(wal.clone(), sim.env(1).clock, DiskTimeouts::default(), 2..=nodes, Arc::default());

@@ -24,7 +24,6 @@ use super::{
 use crate::{
     error::OpenError,
     id::{LogId, PartitionId},
-    world::DiskFile,
 };
 use std::{collections::BTreeMap, io, ops::Range};
 

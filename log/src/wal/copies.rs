@@ -12,10 +12,7 @@
 //! interrupted changes in a row could leave three different copies. The process does so even if the copies look equal,
 //! because they may be equal only in the page cache.
 use super::{recover::io_error, supply::is_out_of_space};
-use crate::{
-    error::OpenError,
-    world::{Disk, DiskFile},
-};
+use crate::{error::OpenError, world::Disk};
 use std::{io, path::Path};
 
 /// A record that is stored in three copies.

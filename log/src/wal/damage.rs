@@ -11,7 +11,7 @@ use super::{
 use crate::{
     halt::Halt,
     id::{LogId, PartitionId},
-    world::{self, Disk, DiskFile},
+    world,
 };
 use std::{
     collections::BTreeMap,

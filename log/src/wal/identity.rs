@@ -25,7 +25,7 @@ use crate::{
     error::OpenError,
     halt::Halt,
     id::{ClusterId, NodeId},
-    world::{Disk, DiskFile, DiskLock},
+    world::{Disk, DiskLock},
 };
 use std::{io, path::Path};
 

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     id::{LogId, PartitionId, Vote},
-    world::Disk,
+    world::Halter,
 };
 use futures::future::BoxFuture;
 use std::{fmt, future::Future, io, ops::Range, sync::Arc, time::Duration};
@@ -39,6 +39,11 @@ impl fmt::Debug for PartitionLog {
 impl PartitionLog {
     pub(super) fn new(wal: Wal, core: Arc<Core>) -> Self {
         PartitionLog { wal, core }
+    }
+
+    /// Halts the log to which this partition belongs.
+    pub(crate) fn halter(&self) -> &Halter {
+        self.wal.halter()
     }
 
     /// Id of the partition.

@@ -136,7 +136,7 @@ use self::{
 use crate::{
     error::OpenError,
     id::{ClusterId, LogId, NodeId, PartitionId},
-    world::{self, Disk, DiskLock},
+    world::{self, Disk, DiskLock, Halter},
 };
 use bytes::Bytes;
 use futures::{FutureExt, future};
@@ -175,6 +175,8 @@ pub struct WalOptions {
     pub index_cache_bytes: u64,
     /// Preallocates the next segment and monitors free space. `None`: each segment is created when it is needed.
     pub supply: Option<SupplyOptions>,
+    /// Called when a write or a sync fails.
+    pub halter: Halter,
 }
 
 /// What this node knows about a peer.
@@ -292,6 +294,7 @@ impl Wal {
         };
         let shared = Arc::new(Shared {
             queue: Queue::new(),
+            halter: options.halter.clone(),
             segments,
             supply,
             partitions: Mutex::new(recovered.replay.partitions.into_iter().map(core).collect()),
@@ -425,6 +428,11 @@ impl Wal {
     pub(crate) fn room(&self) -> u64 {
         let Shared { room, supply, .. } = &*self.inner.shared;
         room.load(Ordering::Relaxed).max(supply.room())
+    }
+
+    /// Halts the log to which this WAL belongs.
+    pub(crate) fn halter(&self) -> &Halter {
+        &self.inner.shared.halter
     }
 
     /// Whether the writer has no space even for the smallest segment.

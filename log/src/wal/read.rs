@@ -9,10 +9,7 @@ use super::{
     scan::{Origin, Scan, ScanError, ScannedFrame},
     segment::FileId,
 };
-use crate::{
-    id::{LogId, PartitionId},
-    world::DiskFile,
-};
+use crate::id::{LogId, PartitionId};
 use bytes::{Bytes, BytesMut};
 use std::{collections::BTreeMap, io, sync::Arc};
 

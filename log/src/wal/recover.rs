@@ -22,7 +22,7 @@ use super::{
     scan::{Batch, FOOTER_WINDOW, Origin, Scan, ScanError, ScannedFooter},
     segment::{FileId, Links, SEGMENT_HEADER_LEN, SegmentHeader, SegmentHeaderError, Segments},
 };
-use crate::{error::OpenError, halt::Halt, id::PartitionId, world::Disk};
+use crate::{error::OpenError, halt::Halt, id::PartitionId};
 use std::{collections::BTreeMap, io, path::Path};
 
 /// How much of the sealed segments to read.

@@ -10,10 +10,7 @@ use super::{
     supply::{self, Supply},
     writer::SegmentState,
 };
-use crate::{
-    error::OpenError,
-    world::{Disk, DiskFile},
-};
+use crate::{error::OpenError, world::DiskFile};
 use std::io;
 
 /// Bytes to rewrite at a time.

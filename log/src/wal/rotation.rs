@@ -11,7 +11,6 @@ use super::{
     supply::{self, is_out_of_space},
     writer::{SegmentState, Shared, Writer, WriterError},
 };
-use crate::world::DiskFile;
 use std::{io, mem};
 
 impl Writer {

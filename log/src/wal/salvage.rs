@@ -15,10 +15,7 @@ use super::{
     scan::{Origin, Scan, ScannedFooter, ScannedFrame},
     segment::{Links, SEGMENT_HEADER_LEN, SegmentHeader},
 };
-use crate::{
-    id::{LogId, PartitionId},
-    world::DiskFile as _,
-};
+use crate::id::{LogId, PartitionId};
 
 /// Stands for a log hash that no frame has told yet.
 const UNKNOWN: [u8; 16] = [0xff; 16];

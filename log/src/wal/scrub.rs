@@ -10,7 +10,6 @@ use super::{
 use crate::{
     halt::Halt,
     id::{LogId, PartitionId},
-    world::{Disk, DiskFile as _},
 };
 use std::io;
 

@@ -399,7 +399,7 @@ pub(crate) async fn run(shared: Arc<Shared>, ended: oneshot::Sender<()>) {
         let newest = shared.stats().segment;
         let looked = check_writable(segments, newest).and_then(|()| supply.refill(segments, options));
         if let Err(error) = looked {
-            world::halt(Halt::DiskFailed(format!("{}: {error}", segments.dir().display())));
+            shared.halter.halt(Halt::DiskFailed(format!("{}: {error}", segments.dir().display())));
             break;
         }
         let timer = async {

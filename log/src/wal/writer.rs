@@ -28,7 +28,7 @@ use crate::{
     halt::Halt,
     id::{NodeId, PartitionId},
     telemetry::Timer,
-    world::{self, Disk, DiskFile, DiskLock, Instant},
+    world::{self, DiskFile, DiskLock, Halter, Instant},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,6 +47,7 @@ const MARK_AFTER: Duration = Duration::from_millis(10);
 /// State that the writer shares with the handles of the WAL.
 pub(crate) struct Shared {
     pub queue: Queue<Op>,
+    pub halter: Halter,
     pub segments: Segments,
     pub supply: Supply,
     /// All partitions that were recovered or opened.
@@ -185,7 +186,7 @@ impl Writer {
             Err(WriterError::NoRoom(error)) => self.fail(&error),
             Err(WriterError::Failed(error)) => {
                 self.fail(&error);
-                world::halt(Halt::DiskFailed(format!(
+                self.shared.halter.halt(Halt::DiskFailed(format!(
                     "{}: {error}",
                     self.shared.segments.path(self.tail.at.segment).display()
                 )));

@@ -1,6 +1,6 @@
 //! The contracts of the world's interfaces, as tests that every world runs.
 use super::{
-    Connection, Direction, Disk, DiskFile, Net, NetError, Pair, Purpose, StoreChange, Tree, TunnelEnd, ViewStore, Views,
+    Connection, Direction, Disk, Net, NetError, Pair, Purpose, StoreChange, Tree, TunnelEnd, ViewStore, Views,
 };
 use crate::refusals::ConnectionAudit;
 use corduroy_proto::{

@@ -1,8 +1,7 @@
-//! Tasks, timers, and halting a node: on tokio, or on the scheduler of a simulation.
+//! Tasks and timers: on tokio, or on the scheduler of a simulation.
 //!
 //! **Invariant**: these functions are called inside a tokio runtime with timers enabled, or inside `Sim::run`.
 use super::{Instant, Tasks, real, scheduler::simulation};
-use crate::halt::Halt;
 use futures::{
     FutureExt as _,
     future::{BoxFuture, Either},
@@ -224,13 +223,4 @@ where
     C: Future + Send,
 {
     Tasks::select3(a, b, c)
-}
-
-/// Ends this node at once. In the real world the process exits with [`Halt::exit_code`]. In the simulated world the node is marked dead
-/// and the call returns; the caller must do nothing more.
-pub fn halt(reason: Halt) {
-    match simulation() {
-        Some(scheduler) => scheduler.halt(reason),
-        None => real::tasks::halt(reason),
-    }
 }

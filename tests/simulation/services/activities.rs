@@ -56,7 +56,6 @@ async fn simulated_counts(shop: &SimServices) -> BTreeMap<(String, u32), u64> {
 
 /// Sets the clocks of all nodes to `micros` since 1970, even before they start. Returns the offset in microseconds.
 fn set_clocks(sim: &ServiceSim, micros: u64) -> i64 {
-    use corduroy_log::world::Clock as _;
     let offset = i64::try_from(micros).unwrap() - i64::try_from(sim.world().env(1).clock.now().0).unwrap();
     set_clock_offsets(sim, offset);
     offset

@@ -13,7 +13,6 @@ use corduroy_runtime::{
 use corduroy_shop::order::rules::Order;
 use corduroy_tests::shop_sim::{checkout_services, create_accounts_and_items};
 use customers::Customers;
-use openraft_rt::AsyncRuntime as _;
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);

@@ -1,9 +1,6 @@
 //! State that does not fit into memory is kept in table files. It survives kills and power cuts, and a corrupt table is
 //! replaced from the log.
-use corduroy_log::{
-    Consistency, Halt,
-    world::{Disk, DiskFile as _},
-};
+use corduroy_log::{Consistency, Halt, world::Disk};
 use corduroy_runtime::{
     calls::Services,
     service::{At, Decide, Head, Input, Refusal, Service, contract, protobuf},

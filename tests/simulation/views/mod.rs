@@ -7,7 +7,6 @@ use corduroy_log::{
     world::{Direction, Pair},
 };
 use corduroy_proto::TimeOffset;
-use openraft_rt::AsyncRuntime as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,

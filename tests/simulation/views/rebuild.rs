@@ -1,6 +1,6 @@
 //! The reasons to rebuild a view, and that the result equals the old view.
 use super::*;
-use corduroy_log::{LogError, world::Views as _};
+use corduroy_log::LogError;
 
 /// Time after which everything applied is in the views: the poll interval and some reserve.
 const FOLLOW_TIME: Duration = Duration::from_millis(300);

@@ -16,7 +16,6 @@ use corduroy_shop::{
     payment::rules::Payment, settings::Settings, stock::rules::Stock, testing::Books, voucher::rules::Voucher,
 };
 use corduroy_shop_proto::{order, payment, stock};
-use openraft_rt::AsyncRuntime as _;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},

@@ -47,7 +47,6 @@ use corduroy_runtime::testing::{
     ServiceSim,
     faults::{FaultKind, power_off},
 };
-use openraft_rt::AsyncRuntime as _;
 use receivers::Receivers;
 use run::Run;
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};

@@ -15,7 +15,6 @@ use corduroy_webhooks::{
     rules::{Webhook, subscription_of},
     testing::{Transport, WebhookRequest, WebhookResponse},
 };
-use openraft_rt::AsyncRuntime as _;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},

@@ -9,7 +9,6 @@ use corduroy_runtime::{
     calls::{CommandError, Services},
     service::Service,
 };
-use openraft_rt::AsyncRuntime as _;
 use std::{
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,

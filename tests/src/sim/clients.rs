@@ -9,7 +9,6 @@ use super::{
 use crate::checker::{Append, Consistency, Entry, Moment, Outcome, Read, RecordId, SessionId, ValueHash};
 use corduroy_log::{Consistency as Ask, Log, LogError, NewRecord, NodeId, Record, world};
 use futures::StreamExt as _;
-use openraft_rt::AsyncRuntime as _;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Maximum number of attempts to append.

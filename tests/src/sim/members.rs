@@ -16,7 +16,6 @@ use corduroy_log::{
     testing::{Probe, SimCluster, StartError},
     world,
 };
-use openraft_rt::AsyncRuntime as _;
 use std::{sync::Arc, time::Duration};
 
 /// Pause between two attempts of an operator.

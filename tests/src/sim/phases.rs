@@ -12,7 +12,6 @@ use super::{
     watch::Watch,
 };
 use corduroy_log::{LogError, NodeId, testing::SimLink, world};
-use openraft_rt::AsyncRuntime as _;
 use std::{path::Path, sync::Arc, time::Duration};
 
 /// Interval between checks of the invariants.

@@ -12,7 +12,6 @@ use corduroy_log::{
     testing::{Sim, SimCluster},
     world::{self, TaskError},
 };
-use openraft_rt::AsyncRuntime as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,

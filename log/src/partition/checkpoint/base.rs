@@ -19,7 +19,6 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
-use openraft_rt::AsyncRuntime;
 use prost::Message as _;
 use std::{collections::BTreeSet, io, ops::Range, path::Path, sync::Arc};
 
@@ -194,7 +193,7 @@ impl Checkpoints {
             let image = scratch.image().expect("it has a base or an entry");
             let index = image.reached().0;
             if !store.read_summaries(partition)?.iter().any(|at| at.last.index == index) {
-                store.write_replayed(partition, image).map_err(|error| writer::report(partition, error))?;
+                store.write_replayed(partition, image).map_err(|error| writer::report(store, partition, error))?;
             }
             prepare_base(store, &log, applied, index, start)
         })
@@ -263,7 +262,7 @@ impl Checkpoints {
             read.map_err(|error| match lost_base(store, partition, index, error) {
                 Ok(halt) if store.is_base(partition, index) => {
                     let error = io::Error::new(io::ErrorKind::InvalidData, halt.to_string());
-                    world::halt(halt);
+                    store.halt(halt);
                     error
                 }
                 Ok(_) => io::Error::other("the base has changed"),
@@ -301,7 +300,7 @@ impl Checkpoints {
         chunk: pb::SnapshotChunk,
     ) -> io::Result<Option<ReceivedSnapshot>> {
         self.run_for(applied, move |store, applied| {
-            store.receive(partition, applied, chunk).map_err(|error| writer::report(partition, error))
+            store.receive(partition, applied, chunk).map_err(|error| writer::report(store, partition, error))
         })
         .await
     }
@@ -366,13 +365,15 @@ fn prepare_base(
 
     // A checkpoint has an archive already if the node stopped before its purge.
     if state.archive.take().is_some() {
-        store.rewrite(partition, &state).map_err(|error| writer::report(partition, error))?;
+        store.rewrite(partition, &state).map_err(|error| writer::report(store, partition, error))?;
     }
     if let Some(start) = start {
         let stopped = || Err(io::Error::other("the replica has stopped"));
         let entries = kept_entries(log, applied.base_with_archive(), &state, start)?;
         let entries = entries.map(|entry| if applied.is_closed() { stopped() } else { entry });
-        store.add_archive(partition, &state, start, entries).map_err(|error| writer::report(partition, error))?;
+        store
+            .add_archive(partition, &state, start, entries)
+            .map_err(|error| writer::report(store, partition, error))?;
         state = store.read(partition, index).map_err(io::Error::other)?;
     }
 

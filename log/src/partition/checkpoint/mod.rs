@@ -52,7 +52,7 @@ use crate::{
     id::{LogId, PartitionId},
     raft::log_id_from_wire,
     wal::PartitionLog,
-    world::{self, Disk},
+    world::{self, Disk, Halter},
 };
 use corduroy_proto::v1 as pb;
 use std::{fmt, io, path::Path, sync::Arc};
@@ -95,8 +95,8 @@ impl RestoreError {
 
 impl Checkpoints {
     /// Opens the `checkpoints` folder of a data directory, which the caller must have locked, and starts the writer.
-    pub(crate) fn open(disk: Arc<dyn Disk>, data_dir: &Path, owner: Owner) -> Result<Self, OpenError> {
-        let store = Arc::new(Store::open(disk, data_dir, owner, world::halt)?);
+    pub(crate) fn open(disk: Arc<dyn Disk>, data_dir: &Path, owner: Owner, halter: Halter) -> Result<Self, OpenError> {
+        let store = Arc::new(Store::open(disk, data_dir, owner, halter)?);
         let (jobs, queue) = mpsc::channel(QUEUE_LEN);
         world::spawn_dedicated("checkpoints", writer::run(store.clone(), queue));
         Ok(Checkpoints { store, jobs })

@@ -12,7 +12,7 @@ use crate::{
     halt::Halt,
     id::PartitionId,
     partition::{Image, TableImage, fold::SnapshotError},
-    world::{Disk, DiskFile},
+    world::{Disk, DiskFile, Halter},
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
@@ -169,7 +169,7 @@ pub(crate) struct Store {
     pub(super) dir: PathBuf,
     owner: Owner,
     /// Halts the node when a table that is in use cannot be read. `None`: the node does not run, and its files are only read.
-    halt: Option<fn(Halt)>,
+    halter: Option<Halter>,
     pub(super) damage: Arc<ArchiveDamage>,
     files: Mutex<BTreeMap<PartitionId, PartitionFiles>>,
     /// Snapshots that are being received.
@@ -178,14 +178,14 @@ pub(crate) struct Store {
 
 impl Store {
     /// A store that knows no files yet.
-    pub(super) fn new(disk: Arc<dyn Disk>, data_dir: &Path, owner: Owner, halt: Option<fn(Halt)>) -> Self {
+    pub(super) fn new(disk: Arc<dyn Disk>, data_dir: &Path, owner: Owner, halter: Option<Halter>) -> Self {
         let dir = data_dir.join("checkpoints");
-        Store { disk, dir, owner, halt, damage: Arc::default(), files: Mutex::default(), transfers: Mutex::default() }
+        Store { disk, dir, owner, halter, damage: Arc::default(), files: Mutex::default(), transfers: Mutex::default() }
     }
 
     /// Opens the folder, or creates it. Removes files that were not written completely.
-    pub(crate) fn open(disk: Arc<dyn Disk>, data_dir: &Path, owner: Owner, halt: fn(Halt)) -> Result<Self, OpenError> {
-        let store = Store::new(disk, data_dir, owner, Some(halt));
+    pub(crate) fn open(disk: Arc<dyn Disk>, data_dir: &Path, owner: Owner, halter: Halter) -> Result<Self, OpenError> {
+        let store = Store::new(disk, data_dir, owner, Some(halter));
         let Store { disk, dir, .. } = &store;
         let open = || {
             disk.create_dir_all(dir)?;
@@ -428,6 +428,13 @@ impl Store {
         Table::open(file, &self.owner, partition, index, failed).map(Archive)
     }
 
+    /// Halts the node, unless the store only reads the directory of a stopped one.
+    pub(super) fn halt(&self, reason: Halt) {
+        if let Some(halter) = &self.halter {
+            halter.halt(reason);
+        }
+    }
+
     /// Writes the bytes that a damaged block had, at its position.
     pub(super) fn repair_archive(&self, block: DamagedBlock, at: u64, bytes: &[u8]) -> io::Result<()> {
         let file = self.disk.open(&self.archive_path(block.partition, block.base))?;
@@ -440,15 +447,15 @@ impl Store {
         let file = self.disk.open_read(&path)?;
         let disk = self.disk.clone();
         let dir = self.dir.clone();
-        let halt = self.halt;
+        let halter = self.halter.clone();
         // If several readers fail, only the first one can rename the file.
         let failed = Box::new(move |_, reason| {
-            let Some(halt) = halt else { return };
+            let Some(halter) = &halter else { return };
             let aside = FileName::set_aside(&path);
             if disk.rename(&path, &aside).and_then(|()| disk.sync_dir(&dir)).is_ok() {
                 tracing::error!(file = %aside.display(), "cannot read this table; renamed it to keep it as evidence");
             }
-            halt(reason);
+            halter.halt(reason);
         });
         Table::open(file, &self.owner, partition, index, failed)
     }

@@ -38,17 +38,17 @@ pub(super) fn save(store: &Store, partition: PartitionId, applied: &AppliedState
     if Some(image.reached().0) <= store.newest(partition) {
         return Ok(());
     }
-    let table = save_image(store, partition, image).map_err(|error| report(partition, error))?;
+    let table = save_image(store, partition, image).map_err(|error| report(store, partition, error))?;
     table.into_iter().for_each(|(freeze, table)| applied.table_written(freeze, table));
     Ok(())
 }
 
 /// Logs a failed write, or halts the node if its disk has failed.
-pub(super) fn report(partition: PartitionId, error: WriteError) -> io::Error {
+pub(super) fn report(store: &Store, partition: PartitionId, error: WriteError) -> io::Error {
     match error {
         WriteError::Disk(error) => {
             let what = format!("cannot write a checkpoint of partition {partition}: {error}");
-            world::halt(Halt::DiskFailed(what.clone()));
+            store.halt(Halt::DiskFailed(what.clone()));
             io::Error::new(error.kind(), what)
         }
         error => {

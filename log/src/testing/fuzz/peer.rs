@@ -12,7 +12,7 @@ use crate::{
     timing::DiskTimeouts,
     vitals::{Budget, Processes, Vitals},
     wal::{Identity, Wal, WalOptions},
-    world::{Connection, NetError},
+    world::{Connection, Halter, NetError},
 };
 use arbitrary::Unstructured;
 use corduroy_proto::{
@@ -68,6 +68,7 @@ pub fn peer(data: &[u8]) {
             hot_tail_total_bytes: 4 << 10,
             index_cache_bytes: 256,
             supply: None,
+            halter: Halter::default(),
         };
         let wal = Wal::open(&disk, options).expect("the disk is empty");
         let map = Arc::default();

@@ -13,7 +13,7 @@ use crate::{
         EntryKind, Identity, LogHash, OfflineWal, PartitionLog, PeerIdentity, SupplyOptions, Wal, WalEntry, WalOptions,
         frame, read_offline,
     },
-    world::{Disk, DiskFile as _},
+    world::{Disk, Halter},
 };
 use arbitrary::Unstructured;
 use bytes::Bytes;
@@ -278,6 +278,7 @@ fn open_wal(disk: &Arc<dyn Disk>, supplied: bool) -> Result<Wal, OpenError> {
             hot_tail_total_bytes: 4 << 10,
             index_cache_bytes: 256,
             supply: supplied.then_some(SupplyOptions { reserve_bytes: 4 << 10, min_free_percent: 5 }),
+            halter: Halter::default(),
         },
     )
 }

@@ -12,7 +12,7 @@ use crate::{
 use bytes::Bytes;
 use corduroy_proto::{packet, v1::Packet};
 use futures::{StreamExt as _, stream};
-use openraft_rt::{AsyncRuntime as _, Select2};
+use openraft_rt::Select2;
 use prost::Message as _;
 use std::{
     fmt,

@@ -5,11 +5,10 @@ use crate::{
     config::{Config, JoinedNode},
     id::{ClusterId, NodeId},
     log::Log,
-    world::{self, Disk as _, DiskFile as _, TaskError},
+    world::{self, TaskError},
 };
 use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse, read_replica_response::Part};
 use futures::future::BoxFuture;
-use openraft_rt::AsyncRuntime as _;
 use std::{
     collections::BTreeMap,
     io,

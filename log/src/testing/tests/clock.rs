@@ -1,6 +1,5 @@
 use super::*;
-use crate::world::{self, Clock as _, Instant};
-use openraft_rt::AsyncRuntime as _;
+use crate::world::{self, Instant};
 
 #[test]
 fn node_time_follows_its_clock_rate() {

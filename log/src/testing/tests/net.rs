@@ -5,7 +5,6 @@ use crate::{
     world::{self, conformance},
 };
 use corduroy_proto::v1::{Packet, PeerMessage, PeerRequest, ReadIndexRequest, peer_message::Body, peer_request};
-use openraft_rt::AsyncRuntime as _;
 use std::io;
 use tokio::sync::mpsc;
 

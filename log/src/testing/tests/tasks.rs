@@ -1,9 +1,9 @@
 use super::*;
 use crate::{
     halt::Halt,
-    world::{self, Clock, Rng, TaskError, Tasks},
+    world::{self, Halter, TaskError, Tasks},
 };
-use openraft_rt::{AsyncRuntime, testing::Suite};
+use openraft_rt::testing::Suite;
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
@@ -110,7 +110,7 @@ fn halted_node_stops_at_its_next_await() {
         let env = sim.env(1);
         let halting = sim.spawn_on(1, async move {
             world::sleep(ms(5)).await;
-            world::halt(Halt::DiskFailed("EIO".to_owned()));
+            Halter::default().halt(Halt::DiskFailed("EIO".to_owned()));
             let refused = env.disk.create_new(Path::new("/late")).map(drop);
             assert!(refused.is_err(), "a dead node writes nothing");
             world::sleep(ms(1)).await;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     testing::ViewDamage,
-    world::{Direction, Pair, StoreChange, StoreError, ViewStore, Views, conformance},
+    world::{Direction, Pair, StoreChange, StoreError, ViewStore, conformance},
 };
 use std::ops::Bound;
 

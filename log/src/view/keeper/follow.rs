@@ -11,7 +11,7 @@ use crate::{
         source::{Progress, ViewError, ViewSource},
     },
     wal::Space,
-    world::{Direction, Instant, StoreChange, StoreError, ViewStore as _},
+    world::{Direction, Instant, StoreChange, StoreError},
 };
 use std::{io, ops::Bound, time::Duration};
 

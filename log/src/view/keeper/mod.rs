@@ -22,7 +22,7 @@ use crate::{
     id::{Offset, PartitionId},
     raft,
     wal::Wal,
-    world::{self, Instant, StoreError, ViewStore as _, ViewStore, Views},
+    world::{self, Instant, StoreError, ViewStore, Views},
 };
 use corduroy_proto::Backoff;
 use std::{

@@ -6,7 +6,7 @@ use crate::{
         position::{format_change, has_version},
         scan::Scan,
     },
-    world::{Instant, StoreError, ViewStore, Views as _},
+    world::{Instant, StoreError, ViewStore},
 };
 use corduroy_proto::Backoff;
 use std::{path::Path, time::Duration};

@@ -30,7 +30,7 @@ use super::{
 use crate::{
     halt::Halt,
     id::PartitionId,
-    world::{self, Disk, DiskFile as _, Instant},
+    world::{self, Instant},
 };
 use std::{collections::BTreeMap, future, io, mem, ops::Range, pin::pin, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
@@ -90,7 +90,9 @@ impl Cleaner {
                 Ok(true) => {}
                 Ok(false) => self.wait(rest).await,
                 Err(error) => {
-                    world::halt(Halt::DiskFailed(format!("{}: {error}", self.shared.segments.dir().display())));
+                    self.shared
+                        .halter
+                        .halt(Halt::DiskFailed(format!("{}: {error}", self.shared.segments.dir().display())));
                     break;
                 }
             }

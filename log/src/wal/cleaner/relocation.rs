@@ -16,7 +16,7 @@ use crate::{
         segment::FileId,
         supply::is_out_of_space,
     },
-    world::{Disk, DiskFile, Instant},
+    world::{DiskFile, Instant},
 };
 use std::{collections::BTreeSet, io};
 

@@ -5,7 +5,7 @@ use crate::{
     Env,
     testing::{DiskCall, DiskError},
     wal::{Identity, Wal, WalOptions, supply::CHECK_INTERVAL},
-    world::{self, Disk as _, Tasks},
+    world::{self, Tasks},
 };
 use openraft_rt::AsyncRuntime as _;
 use std::{

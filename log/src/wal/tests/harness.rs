@@ -14,7 +14,7 @@ use crate::{
         replay::Files,
         segment::{Segments, parse_name},
     },
-    world::{Disk, DiskFile as _},
+    world::{Disk, Halter},
 };
 use bytes::Bytes;
 use std::{
@@ -46,6 +46,7 @@ pub(super) fn options() -> WalOptions {
         hot_tail_total_bytes: 10 << 10,
         index_cache_bytes: 1 << 10,
         supply: None,
+        halter: Halter::default(),
     }
 }
 

@@ -8,7 +8,6 @@ use crate::{
         copies::Triplicate as _,
         identity::{IDENTITY_LEN, mark_lost},
     },
-    world::{Disk as _, Disk},
 };
 use std::{
     path::{Path, PathBuf},

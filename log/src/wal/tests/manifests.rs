@@ -7,7 +7,6 @@ use crate::{
         copies::{self, Triplicate as _},
         manifest::{Manifest, ManifestStore},
     },
-    world::{Disk as _, Disk},
 };
 use std::{
     path::{Path, PathBuf},

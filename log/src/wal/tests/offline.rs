@@ -45,7 +45,6 @@ fn offline_read_finds_recovered_state_and_changes_nothing() {
 fn offline_read_refuses_other_directory_and_keeps_files() {
     on_node(1, |sim| async move {
         let disk = sim.env(1).disk;
-        use crate::world::Disk as _;
         disk.create_dir_all(Path::new(DIR)).unwrap();
         for dir in [DIR, "/nowhere"] {
             assert!(matches!(halted(read_offline(&disk, Path::new(dir))), Halt::WrongIdentity(_)));

@@ -3,7 +3,6 @@ use super::*;
 use crate::{
     testing::{Corruption, Sim},
     wal::{ScrubPosition, Space, WalOptions},
-    world::Disk as _,
 };
 use std::{
     path::{Path, PathBuf},

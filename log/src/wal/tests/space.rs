@@ -3,7 +3,6 @@ use super::*;
 use crate::{
     testing::{DiskCall, DiskError, Sim},
     wal::{Identity, Space, WalOptions, supply::CHECK_INTERVAL},
-    world::{Disk as _, DiskFile as _},
 };
 use std::{
     io,

@@ -3,7 +3,7 @@ pub(crate) mod replacement;
 
 use crate::exit;
 use crate::{App, cli::block_on, exit::Failure};
-use corduroy_log::{Halt, world::real::set_halt_handler};
+use corduroy_log::{Halt, OnHalt};
 use corduroy_runtime::{
     config::{ConfigSources, Flags, LogFile, NodeEntry},
     os, signals,
@@ -132,13 +132,13 @@ pub(super) fn run(args: Args, app: &App) -> Result<(), Failure> {
         sources.environment.retain(|(name, _)| name != KAFKA_VARIABLE);
         sources.environment.push((KAFKA_VARIABLE.into(), address.clone()));
     }
-    let (config, node) = app.load(&ConfigSources { flags: flags(args), ..sources })?;
+    let (mut config, node) = app.load(&ConfigSources { flags: flags(args), ..sources })?;
     logs::init(log_format, &log_level, config.log_file.as_ref())?;
     os::raise_file_limit().map_err(Failure::start)?;
 
     let advice = replacement::advice(file.as_deref(), &config);
     let at_halt = advice.clone();
-    set_halt_handler(move |halt| {
+    config.log.on_halt = OnHalt::exit_with(move |halt| {
         if replacement::is_needed(halt.exit_code()) {
             let _ = writeln!(std::io::stderr(), "{at_halt}");
         }

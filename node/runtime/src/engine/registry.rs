@@ -20,7 +20,8 @@ use bytes::Bytes;
 use corduroy_log::{
     Calls, Config, Env, Log, LogError, MachineFactory, Member, MemberState, NewTopic, Readiness,
     backup::{BackupError, BackupReplay, Progress},
-    check_name, check_topic_name, world,
+    check_name, check_topic_name,
+    world::{self, Halter},
 };
 use corduroy_proto::runtime::{self as pb, service_call};
 use prost::Message;
@@ -272,6 +273,11 @@ impl Registry {
     /// invalid name, source or number of partitions. [`Registry::max_age`] is set for a service that reads no events.
     pub fn install(&self, config: &mut Config) -> Result<(), ConfigError> {
         self.check(config)?;
+        if !config.on_halt.exits() {
+            let why = "a node cannot outlive a halt of its log: use `OnHalt::stop_log` only with a log that is embedded alone";
+            return Err(ConfigError::Services(why.into()));
+        }
+
         let enabled: BTreeMap<_, _> = self
             .hosts
             .iter()
@@ -286,8 +292,9 @@ impl Registry {
         if !enabled.is_empty() {
             let keep = self.config.keep;
             let observer = self.observer.clone();
+            let halter = Halter::new(config.on_halt.clone());
             config.machines = MachineFactory::new(move |topic, id| {
-                Some(enabled.get(topic)?.machine(id.partition(), keep, observer.clone()))
+                Some(enabled.get(topic)?.machine(id.partition(), keep, observer.clone(), halter.clone()))
             });
         }
         let registry = Arc::new(self.clone());

@@ -153,6 +153,7 @@ mod tests {
     use super::*;
     use crate::security::audit::{AuditEvent, Outcome, verify};
     use corduroy_log::testing::{Sim, SimCluster};
+    use corduroy_log::world;
 
     const RECORDS: usize = 20;
 

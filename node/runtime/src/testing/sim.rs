@@ -14,7 +14,7 @@ use corduroy_log::{
     Config, Consistency, Log, LogError, NodeId,
     backup::RestoreSource,
     testing::{Sim as World, SimCluster, StartError},
-    world::{Clock as _, TaskError},
+    world::TaskError,
 };
 use std::{
     collections::BTreeMap,

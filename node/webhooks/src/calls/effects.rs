@@ -14,7 +14,7 @@ use crate::{
 };
 use corduroy_log::{
     Log, LogError, Record,
-    world::{self, Clock as _, Instant},
+    world::{self, Instant},
 };
 use corduroy_runtime::{
     calls::Services,

@@ -4,7 +4,6 @@ use corduroy_runtime::testing::SimServices;
 use corduroy_shop::order::rules::Order;
 use corduroy_shop_proto::order;
 use corduroy_tests::shop_sim::{ITEMS, PRICE, USERS};
-use openraft_rt::AsyncRuntime as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{

@@ -38,7 +38,7 @@ use corduroy_log::{
     ClusterId, PartitionId,
     testing::{DiskCall, DiskError, DiskImage, PlantedBug, Sim, SimConfig},
     wal::{PartitionLog, SupplyOptions, Wal, WalOptions},
-    world::panic_message,
+    world::{Halter, panic_message},
 };
 use std::{
     collections::VecDeque,
@@ -151,6 +151,7 @@ impl<T: FnMut(&str)> Run<T> {
                 hot_tail_total_bytes: 2 * config.hot_tail_bytes,
                 index_cache_bytes: 512,
                 supply: config.supply.map(|blocks| SupplyOptions { reserve_bytes: blocks * 4096, min_free_percent: 5 }),
+                halter: Halter::default(),
             },
             ids: (0..config.partitions).map(id).collect(),
             step_micros: (config.sync_micros / 4).max(10),

@@ -4,7 +4,7 @@ use crate::{
     content::decode_exact,
     id::PartitionId,
     partition::{AppliedState, checkpoint::snapshot_bytes, fold::SnapshotError},
-    world::{Disk, DiskFile},
+    world::DiskFile,
 };
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
@@ -126,8 +126,8 @@ impl Store {
         let index = transfer.index();
         let refused = |error: SnapshotError| {
             // It may be the only news of a later protocol version that this node ever gets.
-            if let Some((halt, reason)) = self.halt.zip(error.halt()) {
-                halt(reason(format!("the leader of partition {partition} has sent a snapshot; {error}")));
+            if let Some(reason) = error.halt() {
+                self.halt(reason(format!("the leader of partition {partition} has sent a snapshot; {error}")));
             }
             invalid(error)
         };

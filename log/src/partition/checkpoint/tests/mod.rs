@@ -9,7 +9,7 @@ use crate::{
     raft::{LogStore, StateMachine},
     testing::Sim,
     wal::{EntryKind, Wal, WalEntry, WalOptions},
-    world::{Disk, DiskFile as _},
+    world::{Disk, Halter, OnHalt},
 };
 use bytes::Bytes;
 use corduroy_proto::{
@@ -53,12 +53,13 @@ impl Replica {
             commit_bytes: 8 << 10,
             hot_tail_bytes: 4 << 10,
             supply: None,
+            halter: Halter::default(),
             hot_tail_total_bytes: 64 << 10,
             index_cache_bytes: 1 << 10,
         };
         let opening = |error: OpenError| RestoreError::Io(io::Error::other(format!("{error}")));
         let wal = Wal::open(&disk, options).map_err(opening)?;
-        let checkpoints = Checkpoints::open(disk, Path::new(DIR), OWNER).map_err(opening)?;
+        let checkpoints = Checkpoints::open(disk, Path::new(DIR), OWNER, Halter::default()).map_err(opening)?;
         // The partition of the cluster map, because it has a machine.
         let log = wal.partition(PartitionId::CLUSTER);
         let map = Arc::new(ClusterMap::default());
@@ -144,7 +145,7 @@ fn path(index: u64) -> PathBuf {
 
 /// Reads a checkpoint from the disk.
 fn read(disk: &Arc<dyn Disk>, index: u64) -> pb::PartitionSnapshot {
-    let store = Store::open(disk.clone(), Path::new(DIR), OWNER, drop).expect("opens");
+    let store = Store::open(disk.clone(), Path::new(DIR), OWNER, Halter::new(OnHalt::stop_log())).expect("opens");
     store.read(PartitionId::CLUSTER, index).expect("is intact")
 }
 

@@ -1,5 +1,9 @@
 use super::*;
-use crate::{id::ClusterId, testing::Sim};
+use crate::{
+    id::ClusterId,
+    testing::Sim,
+    world::{Halter, OnHalt},
+};
 use std::sync::Arc;
 
 const OWNER: Owner = Owner { cluster: ClusterId([3; 16]), node: 1, incarnation: [4; 16] };
@@ -19,7 +23,7 @@ fn name(partition: PartitionId, index: u64) -> String {
 }
 
 fn open(disk: Arc<dyn Disk>) -> Store {
-    Store::open(disk, Path::new("/data"), OWNER, drop).expect("opens")
+    Store::open(disk, Path::new("/data"), OWNER, Halter::new(OnHalt::stop_log())).expect("opens")
 }
 
 fn names(disk: &Arc<dyn Disk>) -> Vec<String> {
@@ -160,7 +164,7 @@ fn other_write_errors_are_disk_failures() {
 
 /// Writes three checkpoints, and stores the index of each one that is complete in `returned`.
 fn script(disk: Arc<dyn Disk>, returned: &Mutex<u64>) -> Result<(), WriteError> {
-    let store = Store::open(disk, Path::new("/data"), OWNER, drop)
+    let store = Store::open(disk, Path::new("/data"), OWNER, Halter::new(OnHalt::stop_log()))
         .map_err(|_| WriteError::Disk(io::ErrorKind::Other.into()))?;
     for index in [3, 5, 9] {
         store.write(P, &snapshot(index))?;

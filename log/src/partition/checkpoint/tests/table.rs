@@ -3,7 +3,7 @@ use super::{super::store::Store, format::BLOCK, *};
 use crate::{
     id::ClusterId,
     testing::{Sim, rounds},
-    world::Disk,
+    world::{Disk, Halter, OnHalt},
 };
 use proptest::prelude::*;
 use std::{
@@ -167,7 +167,7 @@ fn tables_are_removed_with_last_checkpoint_that_names_them() {
     let sim = Sim::seed(1);
     sim.run(async {
         let disk = sim.env(1).disk;
-        let store = Store::open(disk.clone(), Path::new("/data"), OWNER, drop).unwrap();
+        let store = Store::open(disk.clone(), Path::new("/data"), OWNER, Halter::new(OnHalt::stop_log())).unwrap();
         let mut named = None;
         let mut held = Vec::new();
         for index in 1..=6 {

@@ -1,8 +1,8 @@
 use crate::{
     halt::Halt,
-    world::{self, Tasks},
+    world::{self, Halter, Tasks},
 };
-use openraft_rt::{AsyncRuntime, testing::Suite};
+use openraft_rt::testing::Suite;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -28,7 +28,7 @@ async fn dedicated_task_has_own_thread_and_callers_timers() {
 fn halting_process_prints_reason_and_exits_with_its_code() {
     // The test runs itself again, as the process that halts.
     if std::env::var_os(HALT).is_some() {
-        world::halt(Halt::DiskFailed("write: EIO".to_owned()));
+        Halter::default().halt(Halt::DiskFailed("write: EIO".to_owned()));
     }
 
     let child = std::process::Command::new(std::env::current_exe().unwrap())

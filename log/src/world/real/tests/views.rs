@@ -1,4 +1,4 @@
-use crate::world::{Direction, StoreChange, StoreError, ViewStore as _, Views as _, conformance, real::RealViews};
+use crate::world::{Direction, StoreChange, StoreError, Views as _, conformance, real::RealViews};
 use std::{fs, ops::Bound, path::Path};
 
 #[test]

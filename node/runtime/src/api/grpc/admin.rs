@@ -8,7 +8,7 @@ use crate::{
 };
 use corduroy_log::{
     AccessGrant, CLUSTER_TOPIC, Consistency, Log, LogError, Member, MemberState, Move, NewTopic, NodeAddress,
-    PartitionId, Timestamp, Topic, view::ViewStatus, wal::DiskSpace, world::Clock as _,
+    PartitionId, Timestamp, Topic, view::ViewStatus, wal::DiskSpace,
 };
 use corduroy_proto::v1::{self, admin_server, read_replica_response::Part};
 use corduroy_tls::Token;

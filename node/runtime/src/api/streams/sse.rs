@@ -19,7 +19,7 @@ use axum::{
         sse::{Event, KeepAlive, Sse},
     },
 };
-use corduroy_log::{Consistency, Log, LogError, Record, world::Clock as _};
+use corduroy_log::{Consistency, Log, LogError, Record};
 use futures::{StreamExt as _, future, stream};
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -1,7 +1,6 @@
 //! Creates idempotency keys for commands.
 use super::Services;
 use crate::service::{CommandId, hash_parts};
-use corduroy_log::world::{Clock, Rng};
 use uuid::Uuid;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 

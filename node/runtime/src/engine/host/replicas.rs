@@ -10,7 +10,10 @@ use crate::{
     },
     service::{AnyService, state::State},
 };
-use corduroy_log::{Halt, Log, Machine, ServiceBuild, Timestamp, world};
+use corduroy_log::{
+    Halt, Log, Machine, ServiceBuild, Timestamp,
+    world::{self, Halter},
+};
 use corduroy_proto::runtime as pb;
 use imbl::OrdMap;
 use prost::Message as _;
@@ -159,20 +162,28 @@ impl ServiceHost {
     /// Halts this node if it is the canary that another one objects to.
     pub(crate) fn take_objection(&self, partition: u32, pb::Objection { build, why }: pb::Objection) {
         let builds = self.local_replica(partition).map(|local| local.replica.builds());
-        if builds.is_some_and(|builds| builds.own.id == build && builds.is_canary()) {
-            world::halt(Halt::IncompatibleBuild(format!("a follower reports: {why}")));
+        if let Some(log) = self.log.get()
+            && builds.is_some_and(|builds| builds.own.id == build && builds.is_canary())
+        {
+            log.halt(Halt::IncompatibleBuild(format!("a follower reports: {why}")));
         }
     }
 
     /// Opens the replica of a partition on this node. It is closed when the machine is dropped.
-    pub(crate) fn machine(&self, partition: u32, keep: StateLimits, observer: Option<Observer>) -> Box<dyn Machine> {
+    pub(crate) fn machine(
+        &self,
+        partition: u32,
+        keep: StateLimits,
+        observer: Option<Observer>,
+        halter: Halter,
+    ) -> Box<dyn Machine> {
         let replica = Arc::new(Replica::new(self.service.clone(), partition, keep.changed_bytes));
         let guard = self.replicas.open(replica.clone());
 
         let service = self.name();
         let log = Arc::downgrade(&self.log);
         let on_conflict = move |conflict| match conflict {
-            Conflict::Halt(halt) => world::halt(halt),
+            Conflict::Halt(halt) => halter.halt(halt),
             Conflict::Objection(objection) => {
                 if let Some(log) = log.upgrade().and_then(|log| log.get().cloned()) {
                     drop(world::spawn(object(log, service, partition, objection)));
@@ -273,10 +284,10 @@ mod tests {
     #[test]
     fn replica_is_freed_when_its_partition_is_closed() {
         let host = ServiceHost::new(erase(Arc::new(Idle)), 1, Arc::default());
-        let closing = host.machine(0, StateLimits::default(), None);
+        let closing = host.machine(0, StateLimits::default(), None, Halter::default());
         let replica = Arc::downgrade(&host.local_replica(0).expect("it is open").replica);
         // The partition comes back before its old machine is dropped.
-        let machine = host.machine(0, StateLimits::default(), None);
+        let machine = host.machine(0, StateLimits::default(), None, Halter::default());
         drop(closing);
         assert!(replica.upgrade().is_none());
         assert!(host.local_replica(0).is_some(), "the new replica stays");

@@ -33,7 +33,7 @@ use crate::{
 use corduroy_log::{
     CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, Topic, WriteOutcome,
     telemetry::{Timer, catalog::COMMIT_STAGE_SECONDS},
-    world::{self, Instant, Rng, Tasks},
+    world::{self, Instant, Tasks},
 };
 use corduroy_proto::{
     Backoff,

@@ -11,7 +11,7 @@ use corduroy_log::{
 };
 use corduroy_proto::runtime as pb;
 use futures::FutureExt as _;
-use openraft_rt::{AsyncRuntime, Select2};
+use openraft_rt::Select2;
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,

@@ -2,7 +2,7 @@
 //! reported by the node that runs them.
 use super::lock;
 use crate::engine::{calls::Services, projection::ConsumerOffset, registry::Registry};
-use corduroy_log::{Consistency, Log, Offset, Partition, PartitionId, Timestamp, world::Clock as _};
+use corduroy_log::{Consistency, Log, Offset, Partition, PartitionId, Timestamp};
 use corduroy_proto::v1::ConsumerPosition;
 use futures::future::{BoxFuture, join_all};
 use std::{

@@ -1,10 +1,7 @@
 //! The sender of a request, and its rules.
 use super::{AccessLease, CLUSTER_KEY, MAP_DELAY, NotSignedIn, Right, Rules};
 use crate::{program, security::keys::Security};
-use corduroy_log::{
-    AccessGrant, Log, ProducerId, Timestamp, check_name,
-    world::{self, Clock as _},
-};
+use corduroy_log::{AccessGrant, Log, ProducerId, Timestamp, check_name, world};
 use corduroy_tls::Token;
 use std::{sync::Arc, time::Duration};
 

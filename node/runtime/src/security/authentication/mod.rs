@@ -12,7 +12,7 @@ use crate::security::{
     guard::Guard,
 };
 use axum::http::{HeaderMap, header};
-use corduroy_log::{Timestamp, world::Clock as _};
+use corduroy_log::Timestamp;
 use corduroy_tls::Token;
 use tokio::time::timeout;
 

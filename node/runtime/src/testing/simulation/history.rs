@@ -4,7 +4,7 @@ use crate::{
     Registry,
     service::{CommandId, Content, Contract, Refusal, Service, Storable, state::State},
 };
-use corduroy_log::{CommittedEntry, Record, Timestamp, testing::Sim as World, world::Clock as _};
+use corduroy_log::{CommittedEntry, Record, Timestamp, testing::Sim as World};
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message as _;
 use std::{collections::BTreeMap, time::Duration};
