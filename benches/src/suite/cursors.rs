@@ -111,7 +111,8 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Cursor
     let targets = targets::of_topic(TOPIC, 1);
     fill(cluster, &targets, RECORDS, MIN_VALUE_BYTES).await?;
     let leader = Leaders::find(&admin, &targets).await?.busiest_node()?;
-    let cursors = Arc::new(Cursors::new(&cluster.grpc_of(leader), args.cursors.iter().copied().max().unwrap_or(0))?);
+    let cursors =
+        Arc::new(Cursors::new(&cluster.node(leader).grpc(), args.cursors.iter().copied().max().unwrap_or(0))?);
     let pids = cluster.pids();
     let mut rows = Vec::new();
     for count in &args.cursors {

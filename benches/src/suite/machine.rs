@@ -1,7 +1,7 @@
 //! The machine that a benchmark runs on. Results depend on it, so every report includes it.
 use super::latencies::Latencies;
 use corduroy::cli::Failure;
-use corduroy_log::world::{Disk as _, DiskFile as _, real::RealDisk};
+use corduroy_log::world::{Disk as _, real::RealDisk};
 use serde::Serialize;
 use std::{fmt, io, path::Path, time::Instant};
 

@@ -115,7 +115,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Restar
     };
     sleep(SETTLE).await;
     let admin = cluster.admin()?;
-    let address = cluster.admin_of(NODE);
+    let address = cluster.node(NODE).admin();
     let ends = ends(&admin, &address).await?;
     let mut rows = Vec::new();
     for _ in 0..args.rounds {
@@ -128,7 +128,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Restar
             cluster.start(NODE)?;
             cluster.while_healthy(ready(&admin, &address, &ends)).await?;
             let ready_ms = rounded(begin.elapsed().as_secs_f64() * 1e3);
-            let resident = cluster.pid(NODE).and_then(resident);
+            let resident = cluster.node(NODE).pid().and_then(resident);
             let each = |bytes: u64| rounded(bytes as f64 / args.orders.unwrap_or_default() as f64);
             let bytes_per_order = args.orders.and(resident).map(each);
             let row = Row { how, ready_ms, resident_mb: megabytes(resident), bytes_per_order };
@@ -137,7 +137,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Restar
             sleep(SETTLE).await;
         }
     }
-    let directory_mb = megabytes(Some(size_of_dir(&cluster.data_of(NODE)))).unwrap_or_default();
+    let directory_mb = megabytes(Some(size_of_dir(&cluster.node(NODE).data))).unwrap_or_default();
     Ok(RestartReport { nodes: cluster.ids().len() as u64, what, directory_mb, rows })
 }
 

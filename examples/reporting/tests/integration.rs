@@ -59,7 +59,7 @@ async fn each_sale_is_once_in_sqlite_and_postgres_when_nodes_are_killed() -> Res
 
     let mut cluster = Cluster::prepare(&DataArgs { data: std::env::temp_dir(), keep: false, secure: true }, 3, &[])?;
     cluster.use_program(env!("CARGO_BIN_EXE_reporting"));
-    let file = cluster.data_of(1).with_file_name("cluster.toml");
+    let file = cluster.node(1).config.clone();
     std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + &settings).unwrap();
     cluster.start_all().await?;
     let http = cluster.http_client()?;

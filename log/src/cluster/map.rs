@@ -9,7 +9,7 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     limits::MAX_MEMBERS,
     partition::{CommittedEntry, Machine, MachineImage, Table},
-    world::{self, Halter},
+    world::Halter,
 };
 use bytes::Bytes;
 use corduroy_proto::{

@@ -1,4 +1,5 @@
 //! HTTP client for the nodes of a cluster. Retries requests under the same idempotency key.
+use crate::exit::Failure;
 use bytes::Bytes;
 use corduroy_runtime::axum::body::Body;
 use corduroy_tls::{ClientTls, Connector, Credentials, KeyError, Protocol};
@@ -178,6 +179,12 @@ impl<'a> HttpRequest<'a> {
 }
 
 impl HttpClient {
+    /// A client for nodes on this machine, whose HTTP ports have no encryption.
+    pub(crate) fn on_loopback(nodes: Vec<String>, credentials: Option<&Credentials>) -> Result<Self, Failure> {
+        let Some(credentials) = credentials else { return Ok(HttpClient::new(nodes)) };
+        HttpClient::with_credentials(nodes, credentials, false).map_err(|error| Failure::usage(error.to_string()))
+    }
+
     /// Creates a client for these nodes (HOST:PORT).
     pub fn new(nodes: Vec<String>) -> Self {
         Self::connecting(nodes, None)

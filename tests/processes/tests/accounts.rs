@@ -1,5 +1,5 @@
 //! Customer accounts on three real nodes: every node returns the same sequence of events.
-use crate::harness::{Cluster, HttpClient, HttpResponse};
+use crate::harness::{AssertNode as _, Cluster, HttpClient, HttpResponse};
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};

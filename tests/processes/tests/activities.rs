@@ -1,5 +1,5 @@
 //! The activity service, which counts order events by day and type, on real nodes, one of which counts.
-use crate::harness::{Cluster, HttpClient, http_get};
+use crate::harness::{AssertNode as _, Cluster, HttpClient, http_get};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,7 +1,7 @@
 //! Backups and restores of real nodes, with their commands and texts.
 use crate::{
     checkout_failover::{concurrent_checkouts::ConcurrentCheckouts, shop_data::ShopData},
-    harness::{CORDUROY, Cluster, HttpClient, SHOP, TEST_TIMEOUT, run},
+    harness::{AssertNode as _, CORDUROY, Cluster, HttpClient, SHOP, TEST_TIMEOUT, run},
     members::command,
 };
 use corduroy_client::{Error, NewRecord, ReadOptions, StartAt};

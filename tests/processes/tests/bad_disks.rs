@@ -1,6 +1,8 @@
 //! Full, slow and failing disks under three real nodes with a load. Afterwards every acknowledged record must be at its
 //! offset on all nodes.
-use crate::harness::{Cluster, Run, SmallDisk, TEST_TIMEOUT, TOPIC, Tracer, http_get, wait_until};
+use crate::harness::{
+    AssertExit as _, AssertNode as _, Cluster, Run, SmallDisk, TEST_TIMEOUT, TOPIC, Tracer, http_get, wait_until,
+};
 use corduroy_client::{Consistency, Error, NewRecord, ReadOptions};
 use corduroy_log::testing::rounds;
 use corduroy_tests::checker::Progress;
@@ -108,7 +110,7 @@ async fn failed_sync_halts_the_leader_without_losing_records() {
     let mut run = Run::start(Cluster::configured(), PARTITIONS).await;
     let leader = run.leader().await;
     run.begin_fault("fdatasync fails with EIO, once", Progress::Throughout);
-    let pid = run.cluster.node(leader).pid();
+    let pid = run.cluster.node(leader).pid().unwrap();
     let tracer = Tracer::attach(pid, "fdatasync:error=EIO:when=1", run.cluster.dir());
     run.cluster.node(leader).wait().assert(70, &["DISK_FAILED"]);
     assert!(tracer.fired(), "{}", tracer.output());
@@ -128,7 +130,7 @@ async fn slow_sync_moves_leadership_but_halts_no_node() {
     let mut run = Run::start(Cluster::configured(), PARTITIONS).await;
     let leader = run.leader().await;
     run.begin_fault("fdatasync takes five seconds, once", Progress::Throughout);
-    let pid = run.cluster.node(leader).pid();
+    let pid = run.cluster.node(leader).pid().unwrap();
     let mut slow_peers = 0;
     let tracer = loop {
         let tracer = Tracer::attach(pid, "fdatasync:delay_enter=5000000:when=1", run.cluster.dir());
@@ -158,7 +160,7 @@ async fn hanging_sync_halts_the_node_with_disk_failed() {
     let mut run = Run::start(Cluster::configured(), PARTITIONS).await;
     let leader = run.leader().await;
     run.begin_fault("fdatasync hangs", Progress::Throughout);
-    let pid = run.cluster.node(leader).pid();
+    let pid = run.cluster.node(leader).pid().unwrap();
     let tracer = Tracer::attach(pid, "fdatasync:delay_enter=60000000:when=1", run.cluster.dir());
     run.cluster.leaders_without(PARTITIONS, leader).await;
     run.wait_for_progress().await;

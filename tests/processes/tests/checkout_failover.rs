@@ -12,7 +12,7 @@ mod separate_nodes;
 pub mod shop_data;
 mod up_layout;
 
-use crate::harness::{Cluster, HttpClient};
+use crate::harness::{AssertNode as _, Cluster, HttpClient};
 use concurrent_checkouts::{CheckoutResult, ConcurrentCheckouts};
 use corduroy_log::testing::rounds;
 use shop_data::{ShopData, ShopState};

@@ -2,7 +2,9 @@
 //!
 //! While customers buy, nodes 1 and 2 are stopped in turn, which writes checkpoints, and restarted. Node 3 has none. At
 //! the end all nodes are killed and restarted. Then all must give equal answers, whichever of them lead.
-use crate::harness::{Cluster, HttpClient, HttpResponse, NodeProcess, Ports, TEST_TIMEOUT};
+use crate::harness::{
+    AssertExit as _, AssertNode as _, Cluster, HttpClient, HttpResponse, NodeProcess, TEST_TIMEOUT, free_ports,
+};
 use futures::{StreamExt as _, future, stream};
 use serde_json::{Value, json};
 use std::{
@@ -86,9 +88,9 @@ async fn let_events_expire(cluster: &Cluster, client: &HttpClient) {
     for partition in (0..4).cycle() {
         let Some(leader) = cluster.leaders_of("account").await[partition] else { continue };
         let leader = cluster.nodes.iter().find(|node| node.id == leader).unwrap();
-        leader.pause();
+        assert!(leader.pause());
         tokio::time::sleep(Duration::from_secs(2)).await;
-        leader.resume();
+        assert!(leader.resume());
         tokio::time::sleep(Duration::from_millis(500)).await;
         let letters = client.get(0, "/_corduroy/dead-letters").await.body;
         let blocks_events = |letter: &Value| letter["blocked"].as_u64() > Some(0);
@@ -146,7 +148,7 @@ async fn nodes_restored_from_checkpoints_equal_node_with_full_replay() {
     let mut cluster = Cluster::shop(CONFIG);
     let client = HttpClient::of(&cluster);
     // Nothing listens at this URL, so each delivered order leaves a timer: the webhook is retried after five minutes.
-    let unreachable = format!("http://127.0.0.1:{}/", Ports::free().http);
+    let unreachable = format!("http://127.0.0.1:{}/", free_ports().http);
     let wanted = json!({ "url": unreachable, "topics": ["order"], "filter": { "types": ["OrderDelivered"] } });
     let subscribed = client.retry(0, "POST", "/_corduroy/webhooks", "subscription", Some(&wanted)).await;
     assert_eq!(subscribed.status, 201, "{subscribed:?}");
@@ -164,7 +166,7 @@ async fn nodes_restored_from_checkpoints_equal_node_with_full_replay() {
     let requests: Vec<AnsweredRequest> =
         future::join_all(customers).await.into_iter().flat_map(Result::unwrap).collect();
     cluster.settle().await;
-    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    cluster.nodes.iter_mut().for_each(crate::harness::AssertNode::kill);
     assert!(cluster.nodes[..2].iter().all(|node| !checkpoints(&node.data).is_empty()));
     assert_eq!(checkpoints(&cluster.node(3).data), Vec::<PathBuf>::new(), "node 3 must apply the whole log");
     tokio::task::block_in_place(|| cluster.start_all());

@@ -9,7 +9,7 @@ mod log;
 mod secure;
 mod shop;
 
-use crate::harness::{SHOP, clean_command, corduroy, free_base};
+use crate::harness::{SHOP, corduroy, free_base, isolated_command};
 use commands::expect;
 use std::time::Instant;
 
@@ -35,7 +35,7 @@ fn unreachable_cluster_exits_with_3_and_invalid_arguments_with_2() {
         &["topics", "list", "--admin", &address],
         &["order", "create", "--http", &address],
     ] {
-        expect(clean_command(SHOP).args(arguments).output().expect("it runs"), 3, arguments);
+        expect(isolated_command(SHOP).args(arguments).output().expect("it runs"), 3, arguments);
     }
     let arguments = ["read", "orders", "--grpc", &address, "--timeout", "300ms"];
     expect(corduroy().args(arguments).output().expect("it runs"), 3, &arguments);
@@ -50,7 +50,7 @@ fn unreachable_cluster_exits_with_3_and_invalid_arguments_with_2() {
         &["order", "list", "--status", "foo"],
         &["saga", "list", "--state", "foo"],
     ] {
-        expect(clean_command(SHOP).args(arguments).output().expect("it runs"), 2, arguments);
+        expect(isolated_command(SHOP).args(arguments).output().expect("it runs"), 2, arguments);
     }
 }
 

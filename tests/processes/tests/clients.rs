@@ -1,6 +1,6 @@
 //! The client library with real nodes that are killed: no record is lost, duplicated or reordered, and an idle consumer
 //! uses no memory of the nodes.
-use crate::harness::{Cluster, NodeProcess, TEST_TIMEOUT, TOPIC, http_get, resident_bytes};
+use crate::harness::{AssertNode as _, Cluster, NodeProcess, TEST_TIMEOUT, TOPIC, http_get, resident_bytes};
 use corduroy_client::{Client, Error, NewRecord, ReadOptions, Record};
 use corduroy_proto::v1::{self, log_client::LogClient};
 use std::{
@@ -229,7 +229,7 @@ async fn idle_consumer_costs_no_memory_and_reads_everything_later() {
     };
     cluster.wait_until("all replicas to have all records", have_all).await;
 
-    let before: Vec<_> = cluster.nodes.iter().map(|node| resident_bytes(node.pid())).collect();
+    let before: Vec<_> = cluster.nodes.iter().map(|node| resident_bytes(node.pid().unwrap())).collect();
     let sent_before = sent_to_readers(&cluster);
     let mut consumer = client.consumer(TOPIC).credit(256 << 10).open().await.expect("the nodes run");
     let mut received = consumer.next().await.expect("it does not end").expect("records").records;
@@ -237,7 +237,7 @@ async fn idle_consumer_costs_no_memory_and_reads_everything_later() {
     let sent = sent_to_readers(&cluster) - sent_before;
     assert!(sent > 0 && sent < 4 << 20, "{sent} bytes of {} were sent to an idle reader", RECORDS * BYTES);
     for (node, before) in cluster.nodes.iter().zip(before) {
-        let now = resident_bytes(node.pid());
+        let now = resident_bytes(node.pid().unwrap());
         let grown = now.zip(before).map(|(now, before)| now.saturating_sub(before));
         assert!(grown.is_none_or(|grown| grown < 48 << 20), "node {} has grown by {grown:?} bytes", node.id);
     }

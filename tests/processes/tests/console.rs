@@ -2,7 +2,7 @@
 //! installs both and runs the test.
 //!
 //! `CORDUROY_PICTURES=DIR` saves screenshots of all pages: in light and dark colours, and in the size of a phone.
-use crate::harness::{Browser, Cluster, HttpClient};
+use crate::harness::{AssertNode as _, Browser, Cluster, HttpClient};
 use serde_json::{Value, json};
 use std::{path::PathBuf, time::Duration};
 

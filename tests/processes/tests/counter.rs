@@ -1,5 +1,5 @@
 //! `programs/timed_counter.rs`: a program without the shop has all commands and the console, on three secured nodes.
-use crate::harness::{Browser, Ports, Up, clean_command, http_request, http_stream, wait_until};
+use crate::harness::{Browser, Up, free_ports, http_request, http_stream, isolated_command, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::{
@@ -23,7 +23,7 @@ impl Terminal {
 
     /// A command without addresses and credentials: it finds those of its directory.
     fn command(&self, line: &str) -> Command {
-        let mut command = clean_command(COUNTER);
+        let mut command = isolated_command(COUNTER);
         command.args(line.split(' ')).current_dir(self.up.dir());
         command
     }
@@ -212,8 +212,8 @@ fn shell_commands_name_the_program(terminal: &Terminal) {
 }
 
 fn node_joins_and_leaves(terminal: &Terminal) {
-    let ports = Ports::free();
-    let listen = ports.all().map(|(name, port)| format!("--listen-{name}=127.0.0.1:{port}")).join(" ");
+    let ports = free_ports();
+    let listen = ports.listen_flags().join(" ");
     let member = terminal.up.ready["nodes"][0]["peer"].as_str().unwrap();
     let line =
         format!("node --cluster-key .corduroy/cluster.key --data four --join {member} {listen} --exit-with-parent");

@@ -1,12 +1,12 @@
 //! `shop demo`: customers keep buying while leaders are killed, and the final report finds nothing missing.
-use crate::harness::{SHOP, clean_command};
+use crate::harness::{SHOP, isolated_command};
 use serde_json::Value;
 use std::fs;
 
 #[test]
 fn demo_with_killed_leaders_loses_no_order_money_or_stock() {
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let mut command = clean_command(SHOP);
+    let mut command = isolated_command(SHOP);
     command
         .args(["demo", "--chaos", "--seconds", "6", "--customers", "12", "--format", "json", "--data"])
         .arg(dir.path());

@@ -3,7 +3,7 @@
 //!
 //! The tests print how long nothing was acknowledged (`-- --nocapture`), but set no limit. Log lines of the nodes show
 //! that leadership did not move because of a timeout.
-use crate::harness::{Cluster, NodeProcess, Run};
+use crate::harness::{AssertExit as _, AssertNode as _, Cluster, NodeProcess, Run};
 use corduroy_log::testing::rounds;
 use corduroy_tests::checker::Progress;
 
@@ -57,7 +57,7 @@ async fn stopping_node_transfers_its_leaderships_before_exit() {
         let ended = run.cluster.node(id).wait();
         ended.assert(0, &[TRANSFER_COMPLETE]);
         run.faults.mark_fired();
-        assert!(transferred_leaderships(&ended.stderr) > 0, "node {id} led a partition:\n{}", ended.stderr);
+        assert!(transferred_leaderships(&ended.log) > 0, "node {id} led a partition:\n{}", ended.log);
         // Leadership must have moved before the exit, not because other nodes noticed the death of the process.
         let leaders = run.cluster.leaders_without(PARTITIONS, id).await;
         assert!(!leaders.contains(&id), "{leaders:?}");

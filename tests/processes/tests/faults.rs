@@ -3,7 +3,7 @@
 //!
 //! Each test asserts that its fault happened, and that appends were acknowledged before and after it, and during it if
 //! a majority ran.
-use crate::harness::{Cluster, NodeProcess, Run, TOPIC, http_get, settle, wait_until};
+use crate::harness::{AssertNode as _, Cluster, NodeProcess, Run, TOPIC, http_get, settle, wait_until};
 use corduroy_log::{
     Env, OpenError, Record,
     offline::{DumpEnd, DumpError, dump},
@@ -26,7 +26,7 @@ async fn records_survive_once_and_in_order_when_the_leader_is_killed() {
     let mut run = Run::start(Cluster::start(), PARTITIONS).await;
     let leader = run.leader().await;
     run.begin_fault("kill -9 of the leader", Progress::Throughout);
-    let old = run.cluster.node(leader).pid();
+    let old = run.cluster.node(leader).pid().unwrap();
     run.cluster.node(leader).kill();
     let leaders = run.cluster.leaders_without(PARTITIONS, leader).await;
     assert_ne!(leaders[0], leader, "another node must lead the partition");
@@ -43,7 +43,7 @@ async fn records_survive_once_and_in_order_when_a_follower_is_killed() {
     let leaders = run.cluster.leaders(PARTITIONS).await;
     let follower = (1..=3).find(|id| !leaders.contains(id)).expect("three nodes, two partitions");
     run.begin_fault("kill -9 of a follower", Progress::Throughout);
-    let old = run.cluster.node(follower).pid();
+    let old = run.cluster.node(follower).pid().unwrap();
     run.cluster.node(follower).kill();
     run.faults.mark_fired();
     run.wait_for_progress().await;
@@ -56,11 +56,11 @@ async fn records_survive_once_and_in_order_when_a_follower_is_killed() {
 async fn acknowledged_records_survive_killing_all_nodes_at_once() {
     let mut run = Run::start(Cluster::start(), PARTITIONS).await;
     run.begin_fault("kill -9 of all three", Progress::BeforeAndAfter);
-    let old: Vec<u32> = run.cluster.nodes.iter().map(NodeProcess::pid).collect();
-    run.cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    let old: Vec<u32> = run.cluster.pids();
+    run.cluster.nodes.iter_mut().for_each(crate::harness::AssertNode::kill);
     run.faults.mark_fired();
     run.cluster.start_all();
-    let new: Vec<u32> = run.cluster.nodes.iter().map(NodeProcess::pid).collect();
+    let new: Vec<u32> = run.cluster.pids();
     assert!(old.iter().all(|pid| !new.contains(pid)), "new processes: {old:?}, then {new:?}");
     run.end_fault();
     run.check().await;
@@ -71,14 +71,14 @@ async fn frozen_leader_serves_no_stale_reads_and_loses_nothing() {
     let mut run = Run::start(Cluster::start(), PARTITIONS).await;
     let leader = run.leader().await;
     run.begin_fault("SIGSTOP of the leader", Progress::Throughout);
-    run.cluster.node(leader).pause();
+    assert!(run.cluster.node(leader).pause());
     // First wait for appends, which need the new leader: each status request waits two seconds for the frozen node.
     run.wait_for_progress().await;
     let leaders = run.cluster.leaders_without(PARTITIONS, leader).await;
     assert_ne!(leaders[0], leader, "another node must lead the partition");
     run.faults.mark_fired();
     // The frozen node wakes up with outdated leadership.
-    run.cluster.node(leader).resume();
+    assert!(run.cluster.node(leader).resume());
     run.cluster.node(leader).wait_ready();
     run.end_fault();
     run.check().await;
@@ -89,7 +89,7 @@ async fn acknowledged_records_survive_killing_each_node_in_turn() {
     let mut run = Run::start(Cluster::start(), PARTITIONS).await;
     for id in 1..=3 {
         run.begin_fault(&format!("kill -9 of node {id}"), Progress::Throughout);
-        let old = run.cluster.node(id).pid();
+        let old = run.cluster.node(id).pid().unwrap();
         run.cluster.node(id).kill();
         run.faults.mark_fired();
         run.wait_for_progress().await;
@@ -176,6 +176,6 @@ fn records(node: &NodeProcess) -> Vec<Vec<Record>> {
 fn restart(cluster: &mut Cluster, id: u64, old: u32) {
     let node = cluster.node(id);
     node.start();
-    assert_ne!(node.pid(), old, "a new process");
+    assert_ne!(node.pid().unwrap(), old, "a new process");
     node.wait_ready();
 }

@@ -183,7 +183,7 @@ async fn requests_that_waited_at_a_paused_node_undo_nothing() {
     succeed(other, "POST /_corduroy/topics", r#"{"name":"t","partitions":1}"#);
     succeed(paused, "POST /_corduroy/topics/t/records", r#"[{"value":"a"},{"value":"b"}]"#);
 
-    cluster.node(1).pause();
+    assert!(cluster.node(1).pause());
     let late = [
         (CURSOR, r#"{"offset":1}"#),
         ("DELETE /_corduroy/topics/t/partitions/0/cursors/reader", ""),
@@ -198,7 +198,7 @@ async fn requests_that_waited_at_a_paused_node_undo_nothing() {
     }
     succeed(other, CURSOR, r#"{"offset":2}"#);
     tokio::time::sleep(Duration::from_millis(700)).await;
-    cluster.node(1).resume();
+    assert!(cluster.node(1).resume());
 
     for request in waiting {
         let (status, answer) = request.join().unwrap().unwrap();

@@ -1,5 +1,5 @@
 //! Commands with idempotency keys of clients, with default settings, while leaders are killed. `.ci/nightly` sends 25 million.
-use crate::harness::{Cluster, HttpClient, TEST_TIMEOUT};
+use crate::harness::{AssertNode as _, Cluster, HttpClient, TEST_TIMEOUT};
 use corduroy_log::testing::rounds;
 use futures::{StreamExt as _, stream};
 use serde_json::Value;
@@ -35,7 +35,13 @@ fn most_memory(cluster: &Cluster) -> u64 {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.split_whitespace().next()?.parse::<u64>().ok()
     };
-    cluster.nodes.iter().filter(|node| node.is_running()).filter_map(|node| of_process(node.pid())).max().unwrap_or(0)
+    cluster
+        .nodes
+        .iter()
+        .filter(|node| node.is_running())
+        .filter_map(|node| of_process(node.pid().unwrap()))
+        .max()
+        .unwrap_or(0)
         << 10
 }
 
@@ -52,7 +58,7 @@ async fn leader(cluster: &Cluster) -> usize {
         cluster
             .nodes
             .iter()
-            .position(|node| node.is_running() && Some(node.pid()) == pid)
+            .position(|node| node.is_running() && Some(node.pid().unwrap()) == pid)
             .ok_or_else(|| "none".to_owned())
     };
     cluster.wait_until("a leader", find).await

@@ -7,7 +7,7 @@ mod lost_disks;
 mod resizing;
 mod up;
 
-use crate::harness::{Cluster, Ports, http_get, run, wait_until};
+use crate::harness::{AssertNode as _, Cluster, Ports, free_ports, http_get, run, wait_until};
 use std::{fs, time::Duration};
 use tokio::time::sleep;
 
@@ -39,7 +39,7 @@ async fn nodes_stay_ready_and_say_why_a_moved_one_is_not() {
     }
     creating.await.unwrap().unwrap();
 
-    let moved = Ports::free().peer;
+    let moved = free_ports().peer;
     let file = cluster.dir().join("cluster.toml");
     fs::write(&file, fs::read_to_string(&file).unwrap().replace(&format!(":{}", ports[2].peer), &format!(":{moved}")))
         .unwrap();

@@ -2,7 +2,9 @@
 mod prometheus;
 
 use self::prometheus::Prometheus;
-use crate::harness::{Cluster, HttpClient, Ports, SlowLink, TOPIC, Tracer, clean_command};
+use crate::harness::{
+    AssertNode as _, Cluster, HttpClient, Ports, SlowLink, TOPIC, Tracer, free_ports, isolated_command,
+};
 use corduroy_client::NewRecord;
 use corduroy_log::telemetry::Metric;
 use serde_json::{Value, json};
@@ -15,7 +17,7 @@ fn command(cluster: &Cluster, arguments: &str) -> String {
     let addresses = |port: fn(&Ports) -> u16| {
         cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", port(&node.ports))).collect::<Vec<_>>().join(",")
     };
-    let mut command = clean_command(PROGRAM);
+    let mut command = isolated_command(PROGRAM);
     command.args(arguments.split(' ')).current_dir(cluster.dir());
     command.env("CORDUROY_CLUSTER_KEY", cluster.nodes[0].cluster_key.as_ref().unwrap());
     command.env("CORDUROY_ADMIN", addresses(|ports| ports.admin)).env("CORDUROY_GRPC", addresses(|ports| ports.grpc));
@@ -42,7 +44,7 @@ async fn says(cluster: &Cluster, commands: &[&str], texts: &[&str]) {
 async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     let mut cluster = Cluster::of_program(PROGRAM, &[None; 3], "");
     let root = cluster.secure().root_token();
-    let hidden = Ports::free().peer;
+    let hidden = free_ports().peer;
     let link = SlowLink::start(cluster.node(3).ports.peer, hidden).await;
     let start = |cluster: &mut Cluster| {
         cluster.node(3).start_with(&[&format!("--listen-peer=127.0.0.1:{hidden}")]);
@@ -99,9 +101,9 @@ async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     });
 
     let leader = cluster.leaders(3).await[0];
-    cluster.node(leader).pause();
+    assert!(cluster.node(leader).pause());
     cluster.leaders_without(3, leader).await;
-    cluster.node(leader).resume();
+    assert!(cluster.node(leader).resume());
     let lost = format!("node {leader} lost ");
     says(&cluster, &["elections", "status"], &[&lost, "it lost contact"]).await;
     fires("CorduroyLeaderFailed", "reason='timeout'").await;
@@ -111,7 +113,7 @@ async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     fires("CorduroySlowLink", "peer='3'").await;
     link.set_delay(Duration::ZERO);
 
-    let tracer = Tracer::attach(cluster.node(2).pid(), "fdatasync:delay_exit=300000", cluster.dir());
+    let tracer = Tracer::attach(cluster.node(2).pid().unwrap(), "fdatasync:delay_exit=300000", cluster.dir());
     says(&cluster, &["latency", "status"], &["the disk of node 2 is slow"]).await;
     fires("CorduroySlowDisk", &format!("instance='127.0.0.1:{}'", cluster.node(2).ports.http)).await;
     assert!(tracer.fired());

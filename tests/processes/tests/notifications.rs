@@ -1,5 +1,5 @@
 //! Notifications about orders, which three real nodes send over WebSockets.
-use crate::harness::{Cluster, HttpClient};
+use crate::harness::{AssertNode as _, Cluster, HttpClient};
 use futures::StreamExt as _;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -260,20 +260,20 @@ async fn orders_wait_or_roll_back_while_stock_service_is_paused() {
     let mut all = Subscriber::connect(&cluster, 0, "").await;
 
     // A pause shorter than the deadline: the order waits.
-    cluster.nodes[3].pause();
+    assert!(cluster.nodes[3].pause());
     let order = post(&with_order, 1, &user, &[(&item, 10, 1)]).await;
     assert_eq!(all.subjects(&order, 4).await, CHECKOUT_SUBJECTS[..4]);
     expect_no_message(&mut all).await;
-    cluster.nodes[3].resume();
+    assert!(cluster.nodes[3].resume());
     assert_eq!(all.subjects(&order, 3).await, CHECKOUT_SUBJECTS[4..]);
 
     // A pause beyond the deadline: the order is released. The rollback is notified once stock has answered.
-    cluster.nodes[3].pause();
+    assert!(cluster.nodes[3].pause());
     let order = post(&with_order, 2, &user, &[(&item, 10, 2)]).await;
     assert_eq!(all.subjects(&order, 4).await, CHECKOUT_SUBJECTS[..4]);
     wait_for_status(&with_order, &order, "releasing").await;
     expect_no_message(&mut all).await;
-    cluster.nodes[3].resume();
+    assert!(cluster.nodes[3].resume());
     let back = ["INVENTORY_UPDATE_ROLLBACK", "PAYMENT_CHARGE_ROLLBACK", "ORDER_CONFIRMATION_ROLLBACK"];
     assert_eq!(all.subjects(&order, 3).await, back);
     assert_eq!((callers.stock(0, &item).await, callers.credit(1, &user).await), (9, 90));
@@ -284,11 +284,11 @@ async fn orders_wait_or_roll_back_while_stock_service_is_paused() {
     // A client that waits for the result gets the timeout, although stock has not answered.
     let order = callers.order(&user, &[(&item, 1)]).await;
     assert_eq!(all.subjects(&order, 2).await, CHECKOUT_SUBJECTS[..2]);
-    cluster.nodes[3].pause();
+    assert!(cluster.nodes[3].pause());
     let late = with_order.post(0, &format!("/orders/checkout/{order}")).await;
     assert_eq!((late.status, late.problem(), &late.body["releasePending"]), (409, "checkout-timeout", &json!(true)));
     assert_eq!(all.subjects(&order, 2).await, CHECKOUT_SUBJECTS[2..4]);
-    cluster.nodes[3].resume();
+    assert!(cluster.nodes[3].resume());
     assert_eq!(all.subjects(&order, 3).await, back);
     assert_eq!((callers.stock(0, &item).await, callers.credit(1, &user).await), (7, 70));
 }

@@ -74,7 +74,7 @@ impl SenderState {
 /// Sends requests from `senders` clients until `wanted` more are acknowledged. Returns the largest growth of each node,
 /// in bytes.
 async fn load(cluster: &Cluster, state: &Arc<SenderState>, leader: &str, senders: usize, wanted: usize) -> Vec<u64> {
-    let before: Vec<u64> = cluster.nodes.iter().filter_map(|node| resident_bytes(node.pid())).collect();
+    let before: Vec<u64> = cluster.nodes.iter().filter_map(|node| resident_bytes(node.pid().unwrap())).collect();
     let mut most = before.clone();
     let mut running = JoinSet::new();
     for _ in 0..senders {
@@ -88,7 +88,7 @@ async fn load(cluster: &Cluster, state: &Arc<SenderState>, leader: &str, senders
         sleep(Duration::from_millis(50)).await;
         looks += 1;
         assert!(looks < 3600, "{} of {wanted} in three minutes\n{}", state.acked(), cluster.logs());
-        let now = cluster.nodes.iter().filter_map(|node| resident_bytes(node.pid()));
+        let now = cluster.nodes.iter().filter_map(|node| resident_bytes(node.pid().unwrap()));
         most.iter_mut().zip(now).for_each(|(most, now)| *most = (*most).max(now));
     }
     state.stop.store(true, Ordering::Relaxed);
@@ -178,8 +178,8 @@ async fn leader_with_blocked_client_thread_keeps_leadership() {
     let mut cluster = Cluster::configured();
     let blockable = BlockableNode::start(&cluster, &cluster.nodes[0]);
     let http = cluster.nodes[0].ports.http;
-    cluster.nodes[1..].iter_mut().for_each(NodeProcess::start);
-    cluster.nodes[1..].iter_mut().for_each(NodeProcess::wait_ready);
+    cluster.nodes[1..].iter_mut().for_each(crate::harness::AssertNode::start);
+    cluster.nodes[1..].iter_mut().for_each(crate::harness::AssertNode::wait_ready);
     wait_ready(http);
     cluster.create_topic(3).await;
     let other = format!("127.0.0.1:{}", cluster.nodes[1].ports.admin);

@@ -1,7 +1,7 @@
 //! Power cuts of real nodes on real file systems. Three processes run under load, each with its data on its own file
 //! system. A power cut shuts the file system down without a flush and kills the process; then the device is mounted
 //! again. Afterwards every acknowledged record is at its offset on all nodes.
-use crate::harness::{Cluster, FileSystem, LoopDisk, Run, TEST_TIMEOUT, dump, wait_until};
+use crate::harness::{AssertNode as _, Cluster, FileSystem, LoopDisk, Run, TEST_TIMEOUT, dump, wait_until};
 use corduroy_tests::checker::{Progress, Replica};
 use rustix::fs::{FallocateFlags, fallocate};
 use std::{
@@ -42,7 +42,7 @@ impl PowerCutRun {
     /// without power cannot do that.
     fn cut(&mut self, ids: &[u64]) {
         for &id in ids {
-            self.run.cluster.node(id).pause();
+            assert!(self.run.cluster.node(id).pause());
         }
         let disks: Vec<&LoopDisk> = ids.iter().map(|id| &self.disks[*id as usize - 1]).collect();
         std::thread::scope(|scope| {

@@ -1,6 +1,6 @@
 //! Sends valid and invalid requests, generated from a fixed seed, to every route in the OpenAPI document of three real
 //! nodes, and compares the responses with the document.
-use crate::harness::{Cluster, HttpClient, NodeProcess};
+use crate::harness::{AssertNode as _, Cluster, HttpClient};
 use axum::body::to_bytes;
 use futures::{StreamExt as _, stream};
 use rand::{Rng, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
@@ -167,7 +167,7 @@ async fn random_requests_get_only_documented_errors() {
     assert!(wrong.is_empty(), "{} responses differ from the OpenAPI document:\n{}", wrong.len(), wrong.join("\n"));
     let served = good.values().filter(|good| **good > 0).count();
     assert!(good.len() > 80 && served * 2 > good.len(), "too few routes had a successful request: {good:?}");
-    cluster.nodes.iter_mut().for_each(NodeProcess::assert_alive);
+    cluster.nodes.iter_mut().for_each(|node| node.assert_alive());
     for node in 0..callers.nodes() {
         assert_eq!(callers.get(node, "/orders").await.status, 200);
     }

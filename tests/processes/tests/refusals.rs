@@ -4,7 +4,7 @@ mod append_streams;
 mod data_directories;
 mod invalid_bytes;
 
-use crate::harness::{CORDUROY, Cluster, NodeProcess, ProcessExit, SHOP, TOPIC, run};
+use crate::harness::{AssertExit as _, AssertNode as _, CORDUROY, Cluster, NodeExit, NodeProcess, SHOP, TOPIC, run};
 use corduroy_client::{Error, NewRecord, ReadOptions};
 use std::{
     fs,
@@ -71,11 +71,11 @@ fn invalid_value_of_any_setting_is_refused_with_its_name() {
 fn secrets_that_others_can_read_are_refused() {
     let mut cluster = Cluster::without_services(SHOP);
     let node = cluster.node(1);
-    node.environment.push(("CORDUROY_WEBHOOK_SECRETS", "main=whsec_hidden".into()));
+    node.environment.push(("CORDUROY_WEBHOOK_SECRETS".into(), "main=whsec_hidden".into()));
     let ended = start_and_wait(node);
     let origin = "webhook.secrets = ... (from CORDUROY_WEBHOOK_SECRETS): ";
     ended.assert(exit::USAGE, &[origin, "set it in the configuration file"]);
-    assert!(!ended.stderr.contains("hidden"), "{}", ended.stderr);
+    assert!(!ended.log.contains("hidden"), "{}", ended.log);
 
     node.environment.clear();
     let file = cluster.dir().join("cluster.toml");
@@ -84,7 +84,7 @@ fn secrets_that_others_can_read_are_refused() {
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).expect("this user owns it");
     let ended = start_and_wait(cluster.node(1));
     ended.assert(exit::USAGE, &[&format!("other users can read this file; type `chmod 600 {}`", file.display())]);
-    assert!(!ended.stderr.contains("hidden"), "{}", ended.stderr);
+    assert!(!ended.log.contains("hidden"), "{}", ended.log);
     assert!(!cluster.node(1).data.exists(), "nothing was created");
 }
 
@@ -100,7 +100,11 @@ fn port_in_use_is_refused_with_its_purpose_and_flag() {
     let mut cluster = Cluster::configured();
     let ports = cluster.node(1).ports;
     let purposes = ["HTTP", "gRPC clients", "other nodes", "operators"];
-    for ((name, port), purpose) in ports.all().into_iter().zip(purposes) {
+    for ((name, port), purpose) in
+        [("http", ports.http), ("grpc", ports.grpc), ("peer", ports.peer), ("admin", ports.admin)]
+            .into_iter()
+            .zip(purposes)
+    {
         let _other = TcpListener::bind(("127.0.0.1", port)).expect("the port was free");
         let ended = start_and_wait(cluster.node(1));
         let sentence = format!(
@@ -213,11 +217,11 @@ async fn cli_reports_refused_requests_with_documented_exit_codes() {
 
 // --- Shared helpers.
 
-fn start_and_wait(node: &mut NodeProcess) -> ProcessExit {
+fn start_and_wait(node: &mut NodeProcess) -> NodeExit {
     start_with_and_wait(node, &[])
 }
 
-fn start_with_and_wait(node: &mut NodeProcess, flags: &[&str]) -> ProcessExit {
+fn start_with_and_wait(node: &mut NodeProcess, flags: &[&str]) -> NodeExit {
     node.start_with(flags);
     node.wait()
 }

@@ -3,7 +3,7 @@
 //! `tests/simulation/retention.rs` has the cases with power cuts and damaged files.
 
 use crate::{
-    harness::{CORDUROY, Cluster, HttpClient, TEST_TIMEOUT},
+    harness::{AssertNode as _, CORDUROY, Cluster, HttpClient, TEST_TIMEOUT},
     members::command,
     webhooks::{PARTNER, receiver::Receiver},
 };

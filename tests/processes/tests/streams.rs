@@ -1,5 +1,5 @@
 //! Event streams over HTTP (server-sent events), on three real nodes.
-use crate::harness::{Cluster, HttpClient, run};
+use crate::harness::{AssertExit as _, AssertNode as _, Cluster, HttpClient, run};
 use axum::body::Body;
 use corduroy_client::{Error, NewRecord, NewTopic};
 use corduroy_log::testing::rounds;

@@ -4,7 +4,7 @@ mod billing_rules;
 #[path = "../programs/teams/contracts.rs"]
 mod contracts;
 
-use crate::harness::{TEST_TIMEOUT, clean_command};
+use crate::harness::{TEST_TIMEOUT, isolated_command};
 use contracts::{
     billing::{Account, Billing},
     booking::{Booking, Command, Seat},
@@ -74,7 +74,7 @@ impl Load {
 async fn deploy(cluster: &mut Cluster, nodes: &[u64], program: &str) -> Result<(), Failure> {
     cluster.use_program(program);
     for node in nodes {
-        if cluster.pid(*node).is_some() {
+        if cluster.node(*node).pid().is_some() {
             cluster.terminate(*node).await?;
         }
         cluster.start(*node)?;
@@ -89,7 +89,7 @@ async fn status_of(cluster: &Cluster, node: u64, method: &str, path: &str) -> Op
 }
 
 async fn until_ready(cluster: &Cluster) {
-    for node in cluster.ids().into_iter().filter(|node| cluster.pid(*node).is_some()) {
+    for node in cluster.ids().into_iter().filter(|node| cluster.node(*node).pid().is_some()) {
         until(&format!("node {node} is ready"), async || status_of(cluster, node, "GET", "/readyz").await == Some(200))
             .await;
     }
@@ -97,7 +97,7 @@ async fn until_ready(cluster: &Cluster) {
 
 /// Returns the exit code, and all output.
 fn run(program: &str, arguments: &[&str]) -> (Option<i32>, String) {
-    let output = clean_command(program).args(arguments).output().expect("it starts");
+    let output = isolated_command(program).args(arguments).output().expect("it starts");
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
 }
 
@@ -127,7 +127,7 @@ async fn teams_update_and_stop_their_nodes_independently() -> Result<(), Failure
 
     let backup = tempfile::tempdir().unwrap();
     let dir = backup.path().to_str().unwrap();
-    let admin = cluster.admin_of(1);
+    let admin = cluster.node(1).admin();
     assert_eq!(run(BOOKING, &["backup", dir, "--admin", &admin]).0, Some(0));
 
     for (node, program) in [(4, BILLING), (5, BILLING), (4, OLD_BILLING)] {
@@ -145,7 +145,7 @@ async fn teams_update_and_stop_their_nodes_independently() -> Result<(), Failure
         until_ready(cluster).await;
     }
     until("billing answers alone", is_charged).await;
-    let (code, text) = run(BILLING, &["status", "--wait", "100ms", "--admin", &cluster.admin_of(4)]);
+    let (code, text) = run(BILLING, &["status", "--wait", "100ms", "--admin", &cluster.node(4).admin()]);
     assert!(code == Some(1) && text.contains("booking"), "{text}");
     deploy(cluster, &[1, 2, 3], BOOKING).await?;
 

@@ -3,7 +3,7 @@
 //! `CORDUROY_PREVIOUS_BUILD` names the program to begin with. `.ci/nightly` builds one from an earlier commit. Without
 //! it, this tests a rolling restart.
 use crate::{
-    harness::{CORDUROY, Cluster, Run},
+    harness::{AssertExit as _, AssertNode as _, CORDUROY, Cluster, Run},
     members::command,
 };
 use corduroy_tests::checker::Progress;
@@ -17,7 +17,7 @@ async fn restart(run: &mut Run, id: u64, build: PathBuf) {
     node.wait().assert(0, &[]);
     run.faults.mark_fired();
     run.wait_for_progress().await;
-    run.cluster.node(id).program = build;
+    run.cluster.node(id).program = Some(build);
     run.cluster.node(id).start();
     command(&run.cluster, 0, &["status", "--wait", "2m"]);
     run.end_fault();
@@ -28,7 +28,7 @@ async fn restart(run: &mut Run, id: u64, build: PathBuf) {
 async fn rolling_upgrade_under_load_loses_nothing() {
     let previous = std::env::var_os("CORDUROY_PREVIOUS_BUILD").map_or(CORDUROY.into(), PathBuf::from);
     let mut cluster = Cluster::configured();
-    cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&previous));
+    cluster.nodes.iter_mut().for_each(|node| node.program = Some(previous.clone()));
     let mut run = Run::start(cluster, 2).await;
     restart(&mut run, 1, CORDUROY.into()).await;
     restart(&mut run, 1, previous).await;

@@ -1,7 +1,7 @@
 //! Views on three real nodes under load. The nodes are killed and lose their power; their view stores are corrupted,
 //! deleted and replaced by older copies. Lookups by key and by time are never wrong, and in the end match the log.
 use crate::harness::{
-    Cluster, FileSystem, LoopDisk, NodeProcess, TEST_TIMEOUT, TOPIC, http_get,
+    AssertNode as _, Cluster, FileSystem, LoopDisk, TEST_TIMEOUT, TOPIC, http_get,
     stores::{copy, corrupt, rebuilds, store},
     wait_until,
 };
@@ -284,7 +284,7 @@ async fn killed_deleted_corrupt_or_old_views_never_answer_wrongly() {
 
     // An older copy is valid: the view reads what it lacks from the log. So is the copy of another node, as long as the
     // log has all records that the copy has.
-    load.cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    load.cluster.nodes.iter_mut().for_each(crate::harness::AssertNode::kill);
     let [first, second, third] = [1, 2, 3].map(|id| load.cluster.node(id).data.join("views"));
     for (from, to) in [(&old, &first), (&second, &third)] {
         fs::remove_dir_all(to).expect("the node is stopped");
@@ -292,7 +292,7 @@ async fn killed_deleted_corrupt_or_old_views_never_answer_wrongly() {
     }
     load.cluster.start_all();
     load.progress().await;
-    load.cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    load.cluster.nodes.iter_mut().for_each(crate::harness::AssertNode::kill);
     load.cluster.start_all();
     load.judge().await;
 }
@@ -341,7 +341,7 @@ async fn power_cuts(kind: FileSystem) {
     let mut load = Load::start(cluster).await;
     for ids in [&[2][..], &[1, 2, 3], &[3]] {
         for &id in ids {
-            load.cluster.node(id).pause();
+            assert!(load.cluster.node(id).pause());
         }
         ids.iter().for_each(|&id| disks[id as usize - 1].cut_power().expect("xfs_io shuts the disk down"));
         for &id in ids {

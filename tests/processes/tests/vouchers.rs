@@ -1,6 +1,6 @@
 //! Vouchers for delivered orders, and the routes that show sagas and timers, on real nodes.
 use crate::{
-    harness::{Cluster, HttpClient, HttpResponse},
+    harness::{AssertNode as _, Cluster, HttpClient, HttpResponse},
     webhooks::{PARTNER, inbox},
 };
 use futures::future;
@@ -152,7 +152,7 @@ async fn undecided_strategy_is_asked_three_times_despite_leader_failure() {
     let settings =
         format!("[voucher]\npartitions = 1\nretry = [\"3s\", \"1s\"]\n[inbox]\nsecrets = \"partner={PARTNER}\"\n");
     let mut cluster = Cluster::of(&[None, None, None], &settings);
-    cluster.nodes.iter_mut().for_each(|node| node.program = crate::harness::example("strategies"));
+    cluster.nodes.iter_mut().for_each(|node| node.program = Some(crate::harness::example("strategies")));
     cluster.start_all();
     let callers = HttpClient::of(&cluster);
     let placed = callers.ask(0, "POST", "/orders/value", &[], Some(&json!({ "netTotal": "1.00" }))).await.unwrap();

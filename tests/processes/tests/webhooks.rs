@@ -5,7 +5,7 @@ pub mod receiver;
 mod tls;
 mod unreliable_receivers;
 
-use crate::harness::{Cluster, HttpClient, SHOP, clean_command, http_get, wait_until};
+use crate::harness::{AssertNode as _, Cluster, HttpClient, SHOP, http_get, isolated_command, wait_until};
 use receiver::Receiver;
 use serde_json::{Value, json};
 use std::{
@@ -264,7 +264,7 @@ async fn inbox_accepts_webhooks_in_order_update_format(cluster: &Cluster, caller
 async fn command_line_creates_and_deletes_webhooks(cluster: &Cluster, receiver: &Receiver) {
     let http = format!("127.0.0.1:{}", cluster.nodes[1].ports.http);
     let command = |arguments: &[&str]| {
-        let done = clean_command(SHOP)
+        let done = isolated_command(SHOP)
             .args(["--format", "json", "webhook", "--http", &http])
             .args(arguments)
             .output()

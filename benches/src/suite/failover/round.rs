@@ -53,7 +53,7 @@ impl Round {
         let leaders = Leaders::find(&admin, &targets::of_topic(topic, writers.partitions())).await?;
         let victim = leaders.busiest_node()?;
         let led: BTreeSet<u32> = leaders.led_by(victim).into_iter().collect();
-        let others = cluster.ids().into_iter().filter(|id| *id != victim).map(|id| cluster.admin_of(id)).collect();
+        let others = cluster.ids().into_iter().filter(|id| *id != victim).map(|id| cluster.node(id).admin()).collect();
         let stopped_at = Instant::now();
         let name = topic.to_owned();
         let watched = led.clone();
@@ -138,7 +138,7 @@ async fn restart(
         .collect();
     let start = Instant::now();
     cluster.start(id)?;
-    let address = cluster.admin_of(id);
+    let address = cluster.node(id).admin();
     let caught_up = async {
         while !has_caught_up(admin, &address, topic, &ends).await {
             sleep(POLL_INTERVAL).await;

@@ -62,7 +62,7 @@ impl JoinedNode {
         contacts: &[String],
         addresses: &Addresses,
     ) -> Result<Self, Failure> {
-        let first = cluster.data_of(1);
+        let first = cluster.node(1).data;
         let dir = first.parent().expect("it is in the directory of the cluster");
         let log = dir.join(format!("{name}.log"));
         let failed = |error| Failure::start(format!("cannot start {name}: {error}"));

@@ -7,20 +7,17 @@
 //! fill, writers ─────────────────────────────────────────────────────────────────────▶ stop ─▶ read all records
 //!   │ three nodes │ kill one, delete its data, a new one joins at its address │ three nodes │
 //! ```
-mod joined_node;
 mod load;
 mod settled;
 
 use self::{
-    joined_node::{Addresses, JoinedNode},
     load::{Load, LoadReport},
     settled::{admitted, settled},
 };
 use super::{
     DataArgs, Report, cluster::Cluster, cluster_runner::ClusterRunner, fill::fill, latencies::rounded, targets,
 };
-use corduroy::cli::Failure;
-use corduroy_client::Admin;
+use corduroy::{cli::Failure, cluster::Ports};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -29,6 +26,8 @@ use tokio::time::sleep;
 const NODES: u64 = 3;
 /// The node that loses its disk.
 const LOST: u64 = 3;
+/// Maximum time for a node to move its replicas to others.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The topic with the records to copy.
 const COPIED_TOPIC: &str = "copied";
 /// Size of the value of each record to copy.
@@ -103,14 +102,11 @@ async fn resize(args: &Args, cluster: &mut Cluster) -> Result<(Duration, Duratio
     let mut load = Load::start(cluster, args.partitions).await?;
     load.measure("three nodes", cluster.while_healthy(pause(steady))).await?;
 
-    let contacts = contacts(&admin, None).await?;
     let begin = Instant::now();
     let mut joined = Vec::new();
-    for name in ["joined-1", "joined-2"] {
-        let addresses = Addresses::unused()?;
-        let mut node = JoinedNode::start(cluster, name, &contacts, &addresses)?;
-        let id = cluster.while_healthy(node.while_running(admitted(&admin, &addresses.admin))).await?;
-        joined.push((id, node));
+    for _ in 0..2 {
+        let address = cluster.join(Ports::unused()?)?.admin();
+        joined.push(cluster.while_healthy(admitted(&admin, &address)).await?);
     }
     let end = cluster.while_healthy(settled(&admin, NODES + 2)).await?;
     let grown = end - begin;
@@ -119,9 +115,9 @@ async fn resize(args: &Args, cluster: &mut Cluster) -> Result<(Duration, Duratio
     load.measure("five nodes", cluster.while_healthy(pause(steady))).await?;
 
     let begin = Instant::now();
-    for (id, node) in joined {
+    for id in joined {
         admin.remove_node(id).await?;
-        cluster.while_healthy(node.until_removed()).await?;
+        cluster.until_ended(id, REMOVAL_TIMEOUT).await?;
     }
     let end = cluster.while_healthy(settled(&admin, NODES)).await?;
     let shrunk = end - begin;
@@ -142,32 +138,22 @@ async fn replace(args: &Args, each: u64, cluster: &mut Cluster) -> Result<(Durat
     let mut load = Load::start(cluster, args.partitions).await?;
     load.measure("three nodes", cluster.while_healthy(pause(steady))).await?;
 
-    let contacts = contacts(&admin, Some(LOST)).await?;
-    let addresses = Addresses::of(&admin, LOST).await?;
     cluster.kill(LOST).await?;
-    let data = cluster.data_of(LOST);
-    std::fs::remove_dir_all(&data)
+    let data = &cluster.node(LOST).data;
+    std::fs::remove_dir_all(data)
         .map_err(|error| Failure::start(format!("cannot delete {}: {error}", data.display())))?;
     let begin = Instant::now();
-    let mut node = JoinedNode::start(cluster, "successor", &contacts, &addresses)?;
-    let end = cluster.while_healthy(node.while_running(settled(&admin, NODES))).await?;
+    cluster.join(cluster.node(LOST).ports)?;
+    let end = cluster.while_healthy(settled(&admin, NODES)).await?;
     load.add_phase("one is replaced", begin, end);
     eprintln!("replaced after {:.1?}", end - begin);
-    load.measure("three nodes again", cluster.while_healthy(node.while_running(pause(steady)))).await?;
-    let report = load.finish(cluster).await?;
-    node.kill().await;
-    Ok((end - begin, report))
+    load.measure("three nodes again", cluster.while_healthy(pause(steady))).await?;
+    Ok((end - begin, load.finish(cluster).await?))
 }
 
 async fn pause(time: Duration) -> Result<(), Failure> {
     sleep(time).await;
     Ok(())
-}
-
-/// Addresses for other nodes of all members except one.
-async fn contacts(admin: &Admin, without: Option<u64>) -> Result<Vec<String>, Failure> {
-    let nodes = admin.cluster().await?.nodes.into_iter();
-    Ok(nodes.filter(|node| Some(node.id) != without).map(|node| node.peer).collect())
 }
 
 impl Report for MembersReport {

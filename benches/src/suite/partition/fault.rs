@@ -211,14 +211,14 @@ async fn reset(cluster: &mut Cluster, mesh: &Mesh, victim: u64, time: Duration) 
 /// Kills the victim, and restarts it at the end.
 async fn kill(cluster: &mut Cluster, victim: u64, time: Duration) -> Result<Vec<Proof>, Failure> {
     let end = tokio::time::Instant::now() + time;
-    let before = cluster.pid(victim);
-    let how = cluster.kill(victim).await?;
+    let before = cluster.node(victim).pid();
+    let how = cluster.kill(victim).await?.reason();
     tokio::select! {
         () = sleep_until(end) => {}
         failure = cluster.node_failure() => return Err(failure),
     }
     cluster.start(victim)?;
-    let after = cluster.pid(victim);
+    let after = cluster.node(victim).pid();
     let what = format!("node {victim}, process {}: {how}; started again as {}", pid_text(before), pid_text(after));
     Ok(vec![Proof { what, shown: how.contains("SIGKILL") && before.is_some() && before != after }])
 }
@@ -227,11 +227,11 @@ async fn kill(cluster: &mut Cluster, victim: u64, time: Duration) -> Result<Vec<
 async fn restart_all(cluster: &mut Cluster) -> Result<Vec<Proof>, Failure> {
     let mut proofs = Vec::new();
     for id in cluster.ids() {
-        let before = cluster.pid(id);
+        let before = cluster.node(id).pid();
         cluster.terminate(id).await?;
         cluster.start(id)?;
         until_ready(cluster, id).await?;
-        let after = cluster.pid(id);
+        let after = cluster.node(id).pid();
         let what = format!(
             "node {id}, process {}: shut down after SIGTERM; started again as {}",
             pid_text(before),
@@ -249,7 +249,7 @@ fn pid_text(pid: Option<u32>) -> String {
 /// Resolves when a node reports that it is ready for traffic.
 async fn until_ready(cluster: &mut Cluster, id: u64) -> Result<(), Failure> {
     let admin = cluster.admin()?;
-    let address = cluster.admin_of(id);
+    let address = cluster.node(id).admin();
     let ready = async {
         while !admin.node_status(&address).await.is_ok_and(|status| status.ready) {
             sleep(POLL_INTERVAL).await;

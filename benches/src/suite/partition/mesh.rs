@@ -32,8 +32,8 @@ impl Mesh {
         let ids = cluster.ids();
         let mut mesh = Mesh { between: BTreeMap::new(), clients: BTreeMap::new() };
         for to in &ids {
-            let peer = cluster.peer_port_of(*to);
-            let grpc = cluster.grpc_port_of(*to);
+            let peer = cluster.node(*to).ports.peer;
+            let grpc = cluster.node(*to).ports.grpc;
             if with_clients {
                 mesh.clients.insert(*to, start_proxy(grpc).await?);
             }

@@ -53,7 +53,7 @@ impl ReplicaCheck {
 pub(super) async fn check(cluster: &mut Cluster, targets: &[Target], ledger: &Ledger) -> Result<ReplicaCheck, Failure> {
     wait_for_agreement(cluster, targets).await?;
     let client = cluster.client(8 << 20).await?;
-    let nodes: Vec<String> = cluster.ids().into_iter().map(|id| cluster.grpc_of(id)).collect();
+    let nodes: Vec<String> = cluster.ids().into_iter().map(|id| cluster.node(id).grpc()).collect();
     let reading = async {
         let mut checked = ReplicaCheck::default();
         for target in targets {
@@ -69,7 +69,7 @@ pub(super) async fn check(cluster: &mut Cluster, targets: &[Target], ledger: &Le
 /// Resolves when all nodes are ready and had the same end offsets in two consecutive comparisons.
 async fn wait_for_agreement(cluster: &mut Cluster, targets: &[Target]) -> Result<(), Failure> {
     let admin = cluster.admin()?;
-    let nodes: Vec<String> = cluster.ids().into_iter().map(|id| cluster.admin_of(id)).collect();
+    let nodes: Vec<String> = cluster.ids().into_iter().map(|id| cluster.node(id).admin()).collect();
     let agreement = async {
         let mut before = None;
         loop {

@@ -38,7 +38,7 @@ pub(super) async fn measure(
     let elsewhere = elsewhere.ok_or_else(|| Failure::refused("no node process is a follower"))?;
     let reader = cluster.client(8 << 20).await?;
     let writer = cluster.client(8 << 20).await?;
-    let subscription = reader.subscribe(&target.topic, 0, 0).at_node(cluster.grpc_of(elsewhere));
+    let subscription = reader.subscribe(&target.topic, 0, 0).at_node(cluster.node(elsewhere).grpc());
     let pace = Pace { begin: Instant::now() + Duration::from_millis(50), per_second: args.rate.into() };
     let count = (args.seconds + WARM_UP.as_secs()) * u64::from(args.rate);
     let counted = WARM_UP.as_secs() * u64::from(args.rate);

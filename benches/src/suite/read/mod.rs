@@ -141,7 +141,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<ReadRe
 /// Resolves when the replicas to read from have all records.
 async fn wait_for_replicas(cluster: &mut Cluster, log: &Log, targets: &[Target], end: u64) -> Result<(), Failure> {
     let admin = cluster.admin()?;
-    let other = cluster.admin_of(OTHER);
+    let other = cluster.node(OTHER).admin();
     let reached = async {
         loop {
             let status = admin.node_status(&other).await?;
@@ -178,7 +178,7 @@ async fn row(
         Source::Memory => args.records - hot_records.min(args.records)..args.records,
         Source::PageCache => 0..args.records,
     };
-    let address = cluster.grpc_of(OTHER);
+    let address = cluster.node(OTHER).grpc();
     let pids = cluster.pids();
     let mut subscribers_running = JoinSet::new();
     let before = CpuClock::read(&pids);

@@ -8,7 +8,6 @@ use crate::{
     halt::Halt,
     id::PartitionId,
     partition::{AppliedState, Image, TableImage},
-    world::{self},
 };
 use std::{io, sync::Arc};
 use tokio::sync::{mpsc, oneshot};

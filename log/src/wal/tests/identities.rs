@@ -8,6 +8,7 @@ use crate::{
         copies::Triplicate as _,
         identity::{IDENTITY_LEN, mark_lost},
     },
+    world::Disk,
 };
 use std::{
     path::{Path, PathBuf},

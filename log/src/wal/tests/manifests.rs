@@ -7,6 +7,7 @@ use crate::{
         copies::{self, Triplicate as _},
         manifest::{Manifest, ManifestStore},
     },
+    world::Disk,
 };
 use std::{
     path::{Path, PathBuf},

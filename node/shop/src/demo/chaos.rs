@@ -81,10 +81,10 @@ pub(super) async fn kill_leader(cluster: &mut Cluster, stats: &Stats, before: &[
     let victim = victim.ok_or_else(|| Failure::refused("the topic order has no partition"))?;
     let led: BTreeSet<u32> =
         leaders.iter().filter(|(_, leader)| **leader == victim).map(|(partition, _)| *partition).collect();
-    let others = cluster.ids().into_iter().filter(|id| *id != victim).map(|id| cluster.admin_of(id)).collect();
+    let others = cluster.ids().into_iter().filter(|id| *id != victim).map(|id| cluster.node(id).admin()).collect();
     let counted: u64 = before.iter().map(Kill::paid).sum();
     let paid_before = stats.paid_orders() - counted;
-    let address = cluster.admin_of(victim);
+    let address = cluster.node(victim).admin();
     stats.start_response_times(leaders.len() as u32);
     let killed_at = Instant::now();
     let electing = timeout(ELECTION_TIMEOUT, elections::watch(admin, others, TOPIC, led, killed_at));

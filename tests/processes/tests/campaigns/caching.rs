@@ -1,6 +1,6 @@
 //! Caching of responses about campaigns, and reads that a node answers without asking others.
 use super::{ask, body, create, token};
-use crate::harness::{Cluster, HttpClient, HttpResponse, TEST_TIMEOUT};
+use crate::harness::{AssertNode as _, Cluster, HttpClient, HttpResponse, TEST_TIMEOUT};
 use futures::{StreamExt as _, future, stream};
 use serde_json::{Value, json};
 use std::{

@@ -106,7 +106,7 @@ pub async fn interrupted_batch_init_can_be_repeated(cluster: &Cluster, callers: 
         };
         let key = format!("cut-off-{topic}");
         assert_eq!(count_created().await.0, 0, "nothing is created yet");
-        stopped.pause();
+        assert!(stopped.pause());
         let connection = callers.send(node, path, &key).await;
         let since = Instant::now();
         let (made, of) = loop {
@@ -118,7 +118,7 @@ pub async fn interrupted_batch_init_can_be_repeated(cluster: &Cluster, callers: 
         };
         let is_over = was_answered(&connection);
         drop(connection);
-        stopped.resume();
+        assert!(stopped.resume());
         println!("{path}: interrupted when {made} of {of} were created");
         assert!(made < of && !is_over, "it was not interrupted half way: {made} of {of}");
 

@@ -1,7 +1,7 @@
 //! Many users with a credit of 1 each check out at the same time. The item costs 1, and there is one piece for ten of
 //! them.
 use super::{all, create_orders};
-use crate::harness::{Cluster, HttpClient, HttpResponse};
+use crate::harness::{AssertNode as _, Cluster, HttpClient, HttpResponse};
 use corduroy_log::testing::rounds;
 use std::{
     collections::BTreeSet,

@@ -1,6 +1,6 @@
 //! Consistency of reads: through other nodes, after a leader was killed, and without a quorum.
 use super::{all, create_orders};
-use crate::harness::{Cluster, HttpClient, HttpResponse, TEST_TIMEOUT};
+use crate::harness::{AssertNode as _, Cluster, HttpClient, HttpResponse, TEST_TIMEOUT};
 use serde_json::json;
 use std::time::{Duration, Instant};
 

@@ -3,7 +3,7 @@
 #[expect(dead_code, reason = "its `main` is not called")]
 mod example;
 
-use crate::harness::{Cluster, HttpClient};
+use crate::harness::{AssertNode as _, Cluster, HttpClient};
 use corduroy_client::{Error, ServiceClient};
 use corduroy_shop_proto::order::{self, Checkout, HoldAnswer, Line, OrderContract, Place, Reply, command::Command};
 use futures::{StreamExt as _, stream};

@@ -5,7 +5,7 @@ use super::{
     leader_of,
     shop_data::{OrderState, ShopData, order},
 };
-use crate::harness::{Cluster, HttpClient, HttpResponse};
+use crate::harness::{AssertNode as _, Cluster, HttpClient, HttpResponse};
 use corduroy_runtime::service::partition_of;
 use futures::future;
 use std::{

@@ -1,6 +1,6 @@
 //! `corduroy up` and `corduroy status`, also when nodes or `up` are killed.
 use super::commands::{pid, without_changing_fields};
-use crate::harness::{CORDUROY, Up, clean_command, http_get, wait_until};
+use crate::harness::{CORDUROY, Up, http_get, isolated_command, wait_until};
 use rustix::process::{Signal, kill_process, test_kill_process};
 use serde_json::Value;
 use std::{
@@ -62,7 +62,7 @@ fn up_starts_a_cluster_that_status_shows_and_ctrl_c_stops() {
         let nodes = status["nodes"].as_array().expect("a list");
         if nodes.iter().all(|node| node["views"] == expected) { Ok(()) } else { Err(status.to_string()) }
     });
-    let without_addresses = clean_command(CORDUROY).arg("status").current_dir(up.dir()).output().expect("it runs");
+    let without_addresses = isolated_command(CORDUROY).arg("status").current_dir(up.dir()).output().expect("it runs");
     assert!(without_addresses.stdout.starts_with(b"healthy: "), "{without_addresses:?}");
     let text = up.ok(&["status", "--all"]);
     assert!(text.contains("http://HTTP2") && text.contains("_cluster/0") && text.contains("ready"), "{text}");
@@ -209,7 +209,8 @@ fn cluster_new_if_missing_keeps_an_existing_key() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("cluster.key");
     let create = |flags: &[&str]| {
-        let output = clean_command(CORDUROY).args(["cluster", "new"]).arg(&file).args(flags).output().expect("it runs");
+        let output =
+            isolated_command(CORDUROY).args(["cluster", "new"]).arg(&file).args(flags).output().expect("it runs");
         output.status.success().then(|| std::fs::read(&file).expect("it exists"))
     };
     let key = create(&["--if-missing"]).expect("it is created");

@@ -1,5 +1,5 @@
 //! A service with defects, and how its node reports them. The node runs in the process of the test.
-use crate::harness::{Ports, TEST_TIMEOUT, http_get, wait_until};
+use crate::harness::{Ports, TEST_TIMEOUT, free_ports, http_get, wait_until};
 use corduroy_runtime::{
     calls::{CommandError, CommandOptions},
     config::{ConfigSources, Flags, NodeEntry},
@@ -115,7 +115,7 @@ fn error_with(port: u16, text: &str) -> Result<Value, String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn crashed_loop_is_reported_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
-    let ports = Ports::free();
+    let ports = free_ports();
     let (config, builder) = corduroy_shop::app().load(&settings(dir.path(), &ports)).unwrap();
     let node = builder.config(config).service(Counter).start().await.unwrap();
     let http = ports.http;

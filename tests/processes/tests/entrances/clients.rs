@@ -1,6 +1,6 @@
 //! A node in this process, with a cluster key, and a client for each of its entrances.
 use super::{Action, Answer, FILLED, OWNER, RECORD_BYTES, Request};
-use crate::harness::{HttpClient, Ports, TEST_TIMEOUT, corduroy, http_request, wait_until};
+use crate::harness::{HttpClient, Ports, TEST_TIMEOUT, corduroy, free_ports, http_request, wait_until};
 use corduroy_client::Admin;
 use corduroy_kafka::{
     KafkaConfig,
@@ -62,7 +62,7 @@ pub struct TestNode {
 impl TestNode {
     pub async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let ports = Ports::free();
+        let ports = free_ports();
         let key = ClusterKey::generate([7; 16]);
         key.create(&dir.path().join("cluster.key")).unwrap();
         let sources = ConfigSources { file: Some(dir.path().join("node.toml")), ..ConfigSources::default() };

@@ -1,11 +1,15 @@
-//! A cluster of real node processes, with its topic and its clients.
-use super::{CORDUROY, NodeProcess, Ports, SHOP, TEST_TIMEOUT};
-use corduroy_client::{Admin, Client, ClusterStatus, Credentials, Error};
-use corduroy_tls::{Addresses, ClusterKey};
-use std::{fmt::Write as _, os::unix::fs::PermissionsExt as _, path::Path, time::Duration};
-use tempfile::TempDir;
+//! The temporary cluster of the library, with the settings, the topic and the assertions of these tests.
+use super::{AssertExit as _, AssertNode, CORDUROY, NodeProcess, SHOP, TEST_TIMEOUT, free_ports};
+use corduroy::cluster::{self, DataArgs};
+use corduroy_client::{Admin, Client, ClusterStatus, Error};
+use corduroy_tls::ClusterKey;
+use std::{
+    fmt::Write as _,
+    ops::{Deref, DerefMut},
+    path::Path,
+    time::Duration,
+};
 use tokio::time::Instant;
-use uuid::Uuid;
 
 /// Topic that the tests append to.
 pub const TOPIC: &str = "order";
@@ -17,14 +21,20 @@ pub const SHOP_PARTITIONS: u32 = 4;
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A cluster of real processes. Node ids start at 1: node `i` is `nodes[i - 1]`, also if it joined later.
-pub struct Cluster {
-    /// The nodes, in the order of their ids.
-    pub nodes: Vec<NodeProcess>,
-    /// `cluster_id` in the configuration of all nodes.
-    pub id: Uuid,
-    /// With these, clients sign in. `None`: the nodes run without security.
-    pub credentials: Option<Credentials>,
-    dir: TempDir,
+pub struct Cluster(cluster::Cluster);
+
+impl Deref for Cluster {
+    type Target = cluster::Cluster;
+
+    fn deref(&self) -> &cluster::Cluster {
+        &self.0
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut cluster::Cluster {
+        &mut self.0
+    }
 }
 
 impl Cluster {
@@ -67,58 +77,22 @@ impl Cluster {
 
     /// As [`Cluster::of`], for any program.
     pub fn of_program(program: &str, services: &[Option<&[&str]>], lines: &str) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let id = Uuid::new_v4();
-        let config = dir.path().join("cluster.toml");
-        let ports: Vec<Ports> = services.iter().map(|_| Ports::free()).collect();
-        std::fs::write(&config, configuration(id, &ports, services, lines)).expect("a temporary file");
-        // It may have secrets.
-        std::fs::set_permissions(&config, std::fs::Permissions::from_mode(0o600)).expect("this user owns it");
-        let mut nodes: Vec<_> =
-            (1..).zip(ports).map(|(id, ports)| NodeProcess::new(id, ports, &config, dir.path())).collect();
-        nodes.iter_mut().for_each(|node| node.program = program.into());
-        Cluster { nodes, id, credentials: None, dir }
+        let mut cluster = cluster::Cluster::prepare_with(&DataArgs::default(), services, lines).unwrap();
+        cluster.use_program(program);
+        cluster.nodes.iter_mut().for_each(|node| node.is_standalone = true);
+        Cluster(cluster)
     }
 
-    /// Gives each node its own copy of a new cluster key, and the clients its credentials. No node may be running.
+    /// Gives the nodes a cluster key, and the clients its credentials. No node may be running.
     pub fn secure(&mut self) -> ClusterKey {
-        let key = ClusterKey::generate(self.id.into_bytes());
-        for node in &mut self.nodes {
-            let file = self.dir.path().join(format!("node-{}.key", node.id));
-            key.create(&file).expect("a new file");
-            node.cluster_key = Some(file);
-        }
-        self.credentials = Some(key.credentials(Addresses::default()));
-        key
-    }
-
-    /// Temporary directory with the configuration, data and logs of all nodes.
-    pub fn dir(&self) -> &Path {
-        self.dir.path()
+        self.use_new_key().unwrap()
     }
 
     /// Starts another node without services, which joins the cluster, and waits until it is ready.
     pub fn join(&mut self) -> &mut NodeProcess {
-        let id = self.nodes.len() as u64 + 1;
-        let ports = Ports::free();
-        let mut node = NodeProcess::new(id, ports, &self.dir.path().join("cluster.toml"), self.dir.path());
-        node.cluster_key.clone_from(&self.nodes[0].cluster_key);
-        node.program.clone_from(&self.nodes[0].program);
-        node.join = Some(self.join_flags(ports));
-        node.start();
+        let node = self.0.join(free_ports()).unwrap();
         node.wait_ready();
-        self.nodes.push(node);
-        self.nodes.last_mut().expect("it was just added")
-    }
-
-    /// The flags with which a node without services joins this cluster, and listens on these ports.
-    pub fn join_flags(&self, ports: Ports) -> Vec<String> {
-        let address = |port: u16| format!("127.0.0.1:{port}");
-        let members: Vec<String> = self.nodes.iter().map(|node| address(node.ports.peer)).collect();
-        let mut flags = vec![format!("--join={}", members.join(",")), format!("--address={}", address(ports.peer))];
-        flags.extend(ports.all().map(|(name, port)| format!("--listen-{name}={}", address(port))));
-        flags.push("--services=none".into());
-        flags
+        node
     }
 
     /// Starts the nodes that are not running, and waits until all are ready.
@@ -144,12 +118,7 @@ impl Cluster {
 
     /// The node with this id.
     pub fn node(&mut self, id: u64) -> &mut NodeProcess {
-        self.nodes.iter_mut().find(|node| node.id == id).expect("ids are 1, 2, 3")
-    }
-
-    /// gRPC addresses of all nodes.
-    pub fn grpc(&self) -> Vec<String> {
-        self.nodes.iter().map(|node| format!("127.0.0.1:{}", node.ports.grpc)).collect()
+        self.node_mut(id)
     }
 
     /// Creates a client with its own connections and its own cache of leaders.
@@ -159,24 +128,13 @@ impl Cluster {
 
     /// Like [`Cluster::client`], with another time limit for each call, including its retries.
     pub async fn client_with_timeout(&self, timeout: Duration) -> Client {
-        let mut builder = Client::builder().endpoints(self.grpc()).timeout(timeout);
-        if let Some(credentials) = &self.credentials {
-            builder = builder.credentials(credentials.clone());
-        }
+        let builder = self.client_builder().timeout(timeout);
         builder.connect().await.unwrap_or_else(|error| panic!("cannot connect a client: {error}\n{}", self.logs()))
     }
 
     /// Creates a client for the admin API.
     pub fn admin(&self) -> Admin {
-        let addresses = self.nodes.iter().map(|node| format!("127.0.0.1:{}", node.ports.admin));
-        let admin = match self.credentials.clone() {
-            Some(mut credentials) => {
-                credentials.addresses.admin = addresses.collect();
-                Admin::with_credentials(credentials, CALL_TIMEOUT)
-            }
-            None => Admin::new(addresses, CALL_TIMEOUT),
-        };
-        admin.expect("addresses of this machine")
+        self.admin_with_timeout(CALL_TIMEOUT).unwrap()
     }
 
     /// Creates [`TOPIC`] with three replicas per partition, and waits until every partition has a leader.
@@ -227,7 +185,7 @@ impl Cluster {
         let admin = self.admin();
         let mut ends = Vec::new();
         for node in self.nodes.iter().filter(|node| node.is_running()) {
-            let status = admin.node_status(&format!("127.0.0.1:{}", node.ports.admin)).await?;
+            let status = admin.node_status(&node.admin()).await?;
             let of_topic = status.partitions.iter().filter(|partition| partition.topic == TOPIC);
             ends.extend(of_topic.map(|partition| (node.id, partition.partition, partition.end_offset)));
         }
@@ -258,20 +216,4 @@ pub fn topic_leaders(status: &ClusterStatus, topic: &str) -> Vec<Option<u64>> {
     let mut found: Vec<_> = status.partitions.iter().filter(|partition| partition.topic == topic).collect();
     found.sort_by_key(|partition| partition.partition);
     found.into_iter().map(|partition| partition.leader).collect()
-}
-
-/// Text of the configuration file.
-fn configuration(cluster: Uuid, ports: &[Ports], services: &[Option<&[&str]>], lines: &str) -> String {
-    let mut text = format!("cluster_id = \"{cluster}\"\n\n{lines}");
-    for ((id, ports), services) in (1u64..).zip(ports).zip(services) {
-        let Ports { http, grpc, peer, admin } = ports;
-        text.push_str(&format!(
-            "\n[[nodes]]\nid = {id}\npeer = \"127.0.0.1:{peer}\"\ngrpc = \"127.0.0.1:{grpc}\"\n\
-             http = \"127.0.0.1:{http}\"\nadmin = \"127.0.0.1:{admin}\"\n",
-        ));
-        if let Some(services) = services {
-            text.push_str(&format!("services = {services:?}\n"));
-        }
-    }
-    text
 }

@@ -9,14 +9,14 @@
 //! settle ▶ stop ▶ corduroy dump of every replica ──────────┴──▶ checker ──▶ no violation
 //! ```
 //!
-//! **Invariant**: a process is signalled only through the `Child` that started it, and is killed when its test ends.
+//! The processes are those of [`corduroy::cluster`], which users and benchmarks have, too. This module adds waits that fail the test.
+//! [`Up`] is for tests of the command `up` itself.
 //!
 //! **Invariant**: nothing here asserts how long something took. Deadlines only end a test that hangs, because other
 //! tests run at the same time, some with their own clusters: as many as the machine has cores.
 
 mod http;
 mod loop_disk;
-mod ports;
 mod process;
 mod slow_link;
 mod small_disk;
@@ -43,9 +43,8 @@ pub use dump::{dump, dump_of};
 pub use http::{answers_within, get as http_get, request as http_request, stream as http_stream};
 pub use load::Load;
 pub use loop_disk::{FileSystem, LoopDisk, exclude_loop_disks};
-pub use ports::Ports;
 pub use process::{
-    CORDUROY, COUNTER, NodeProcess, ProcessExit, SHOP, clean_command, corduroy, example, resident_bytes, run,
+    AssertExit, AssertNode, CORDUROY, COUNTER, SHOP, corduroy, example, free_ports, resident_bytes, run,
 };
 pub use recorder::Recorder;
 pub use run::Run;
@@ -56,7 +55,10 @@ pub use small_disk::SmallDisk;
 pub use trace::Tracer;
 pub use up::{PORTS, Up, free_base};
 
-pub use corduroy::cli::HttpResponse;
+pub use corduroy::{
+    cli::HttpResponse,
+    cluster::{NodeExit, NodeProcess, Ports, isolated_command},
+};
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
 //! A cluster started with `corduroy up`, on free ports.
-use super::{CORDUROY, clean_command};
+use super::{CORDUROY, isolated_command};
 use corduroy_log::world::real::reserve_ports;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -90,7 +90,7 @@ impl Up {
 
     /// A command of its program that connects to this cluster.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = clean_command(self.program);
+        let mut command = isolated_command(self.program);
         command.args(arguments).envs(self.addresses());
         command
     }
@@ -147,7 +147,7 @@ fn await_exit_of_nodes(data: &Path) {
 
 fn spawn(program: &str, base: u16, dir: &Path, more: &[&str]) -> (Child, BufReader<ChildStdout>) {
     let errors = fs::OpenOptions::new().create(true).append(true).open(dir.join("up.err")).expect("a file");
-    let mut command = clean_command(program);
+    let mut command = isolated_command(program);
     command.args(["up", "--format", "json", "--data"]).arg(dir.join(".corduroy"));
     // Variables may have any bytes. Nodes must start nevertheless.
     command.env("NOT_UTF8", OsStr::from_bytes(b"\xa3"));

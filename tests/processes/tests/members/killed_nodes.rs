@@ -1,6 +1,6 @@
 //! Nodes are killed while a replica moves.
 use super::{command, wait_settled};
-use crate::harness::{Cluster, Run, TEST_TIMEOUT, TOPIC, topic_leaders};
+use crate::harness::{AssertNode as _, Cluster, Run, TEST_TIMEOUT, TOPIC, topic_leaders};
 use corduroy_log::testing::rounds;
 use corduroy_tests::checker::Progress;
 use std::{

@@ -1,6 +1,6 @@
 //! Machines lose their disks, and come back as new nodes.
 use super::{command, wait_settled};
-use crate::harness::{Cluster, Run, TOPIC, http_get, wait_until};
+use crate::harness::{AssertNode as _, Cluster, Run, TOPIC, http_get, wait_until};
 use corduroy_tests::checker::Progress;
 use serde_json::Value;
 

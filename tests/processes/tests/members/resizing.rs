@@ -1,6 +1,6 @@
 //! A cluster grows and shrinks. `cargo test` replaces one founder here, and both in virtual time.
 use super::{command, wait_settled};
-use crate::harness::{Cluster, Run, TEST_TIMEOUT, TOPIC};
+use crate::harness::{AssertExit as _, AssertNode as _, Cluster, Run, TEST_TIMEOUT, TOPIC};
 use corduroy_client::Admin;
 use corduroy_log::testing::rounds;
 use std::time::Duration;

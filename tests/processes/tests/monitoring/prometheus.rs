@@ -1,5 +1,5 @@
 //! A real Prometheus, with the alert rules and the dashboard of `deploy/monitoring`, unchanged.
-use crate::harness::{Cluster, Ports, http_get};
+use crate::harness::{Cluster, free_ports, http_get};
 use corduroy_runtime::http::escaped;
 use serde_json::Value;
 use std::{
@@ -30,7 +30,7 @@ impl Prometheus {
             "global: {{ scrape_interval: 5s, evaluation_interval: 5s }}\nrule_files: [{SHIPPED}/alerts.yaml]\nscrape_configs: [{{ {job} }}]\n"
         );
         fs::write(cluster.dir().join("prometheus.yml"), settings).unwrap();
-        let port = Ports::free().http;
+        let port = free_ports().http;
         let mut command = Command::new(program);
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=series", "--log.level=warn"]);
         command.arg(format!("--web.listen-address=127.0.0.1:{port}")).current_dir(cluster.dir());

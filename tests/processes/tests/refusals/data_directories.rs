@@ -1,7 +1,7 @@
 //! Data directories that a node must refuse: one that is not its own, one in use, and its own if it lacks data that the
 //! node has confirmed.
 use super::{append, assert_output, exit, start_and_wait, start_with_and_wait};
-use crate::harness::{Cluster, NodeProcess, Ports, run};
+use crate::harness::{AssertExit as _, AssertNode as _, Cluster, NodeProcess, Ports, free_ports, run};
 use std::{fs, path::Path};
 use uuid::Uuid;
 
@@ -54,8 +54,9 @@ fn data_directory_in_use_is_refused_to_second_node_and_dump() {
     let data = cluster.node(1).data.clone();
     let sentence = format!("the data directory {} is in use by another process", data.display());
 
-    let config = cluster.dir().join("cluster.toml");
-    let mut second = NodeProcess::new(1, Ports::free(), &config, cluster.dir());
+    let mut second = NodeProcess::new(1, free_ports(), cluster.dir());
+    second.program = Some(crate::harness::CORDUROY.into());
+    second.is_standalone = true;
     let at = |port: u16| format!("127.0.0.1:{port}");
     let Ports { http, grpc, peer, admin } = second.ports;
     // The same node with the same directory. Its ports are free, so only the directory can be refused.
@@ -84,7 +85,7 @@ async fn node_with_wiped_data_directory_halts_and_others_continue() {
     let ended = start_and_wait(cluster.node(2));
     ended.assert(exit::DATA_LOSS, &["DATA_LOSS"]);
     append(&cluster, 10).await;
-    replace_as_advised(cluster.node(2), &ended.stderr);
+    replace_as_advised(cluster.node(2), &ended.log);
     assert_cluster_continues(&mut cluster, &[1, 2, 3]).await;
 }
 

@@ -1,6 +1,6 @@
 //! Bytes that are no valid request, sent to every port.
 use super::append;
-use crate::harness::{Cluster, NodeProcess, TEST_TIMEOUT, http_get};
+use crate::harness::{AssertNode as _, Cluster, TEST_TIMEOUT, http_get};
 use std::{
     io::{ErrorKind, Read as _, Write as _},
     net::TcpStream,
@@ -12,10 +12,10 @@ async fn garbage_on_every_port_does_not_disturb_nodes() {
     let mut cluster = Cluster::start();
     cluster.create_topic(2).await;
     append(&cluster, 10).await;
-    let pids: Vec<u32> = cluster.nodes.iter().map(NodeProcess::pid).collect();
+    let pids: Vec<u32> = cluster.pids();
     let mut open = Vec::new();
     for node in &cluster.nodes {
-        for (_, port) in node.ports.all() {
+        for port in [node.ports.http, node.ports.grpc, node.ports.peer, node.ports.admin] {
             open.extend(garbage().into_iter().map(|bytes| send_bytes(port, &bytes)));
         }
     }
@@ -25,7 +25,7 @@ async fn garbage_on_every_port_does_not_disturb_nodes() {
         node.assert_alive();
         node.wait_ready();
     }
-    assert_eq!(pids, cluster.nodes.iter().map(NodeProcess::pid).collect::<Vec<u32>>());
+    assert_eq!(pids, cluster.pids());
     append(&cluster, 10).await;
     // Nodes recognize each other by the id of the cluster, so a node does not tell it to everybody.
     let (status, text) = http_get(cluster.nodes[0].ports.http, "/").expect("an answer");

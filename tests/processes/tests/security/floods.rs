@@ -102,12 +102,13 @@ async fn strangers_cost_a_bounded_amount_and_stop_no_append() {
         ("handshakes of nodes", ports.peer, 300, hello),
         ("announced messages of a token", ports.grpc, 1, calls("/corduroy.v1.Log/Append", &weak, all_memory())),
     ];
-    let before = resident_bytes(node.pid());
+    let before = resident_bytes(node.pid().unwrap());
     let mut wrong = Vec::new();
     for (name, port, connections, sent) in floods {
         let _open = flood(&tls, port, connections, &sent).await;
         let served = cluster.admin().list_access().await.and(append().await);
-        let added = resident_bytes(node.pid()).zip(before).map_or(0, |(now, before)| now.saturating_sub(before));
+        let added =
+            resident_bytes(node.pid().unwrap()).zip(before).map_or(0, |(now, before)| now.saturating_sub(before));
         println!("{name}: {} MiB", added >> 20);
         if served.is_err() || added > BOUND {
             wrong.push(format!("{name}: {added} bytes more, {served:?}"));

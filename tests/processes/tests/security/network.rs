@@ -11,7 +11,7 @@
 //! the names of all.
 //!
 //! **Invariant**: no test leaves a namespace behind. Dropping the network deletes them.
-use crate::harness::{SHOP, clean_command, exclude_loop_disks};
+use crate::harness::{SHOP, exclude_loop_disks, isolated_command};
 use std::{fs, path::PathBuf, process::Command};
 use tempfile::TempDir;
 
@@ -73,7 +73,7 @@ impl Network {
 
     /// A command that runs `corduroy` on a host, in its directory. The process is `corduroy` itself.
     pub fn corduroy(&self, host: &str, arguments: &str) -> Command {
-        let mut command = clean_command("ip");
+        let mut command = isolated_command("ip");
         command.args(["netns", "exec", &namespace(host), "sh", "-c", WITH_HOST_NAMES]).arg(self.names(host));
         command.arg(SHOP).args(arguments.split_whitespace()).current_dir(self.dir(host));
         command

@@ -1,5 +1,5 @@
 //! A node that is cut off or restarts may have missed that a token was revoked.
-use crate::harness::{Cluster, TEST_TIMEOUT, TOPIC};
+use crate::harness::{AssertNode as _, Cluster, TEST_TIMEOUT, TOPIC};
 use corduroy_client::{Admin, Client, Consistency, Error, NewRecord, ReadOptions};
 use std::time::Duration;
 use tokio::{

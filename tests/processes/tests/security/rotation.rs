@@ -1,6 +1,6 @@
 //! The cluster key is replaced while clients append.
 use super::with_new_authority;
-use crate::harness::{Cluster, Run, TEST_TIMEOUT, corduroy, wait_until};
+use crate::harness::{AssertExit as _, AssertNode as _, Cluster, Run, TEST_TIMEOUT, corduroy, wait_until};
 use corduroy_client::{Admin, Credentials, Error};
 use corduroy_log::testing::rounds;
 use corduroy_tests::checker::Progress;

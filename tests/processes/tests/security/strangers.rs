@@ -4,7 +4,7 @@ use super::{
     calls::{call, connect},
     routes, with_new_authority,
 };
-use crate::harness::{Cluster, HttpClient, Run, SHOP, TEST_TIMEOUT, corduroy};
+use crate::harness::{AssertExit as _, AssertNode as _, Cluster, HttpClient, Run, SHOP, TEST_TIMEOUT, corduroy};
 use corduroy_proto::v1::{Handshake, Hello, Packet, PeerMessage, peer_message::Body};
 use corduroy_tests::checker::Progress;
 use corduroy_tls::{Addresses, ClientTls, ClusterKey, NodeTls, Protocol, Token};
@@ -31,7 +31,8 @@ async fn strangers_are_refused_and_audited_at_every_port() {
     for node in &mut cluster.nodes {
         // Secrets must not be in log lines for debugging, either.
         let level = "info,openraft=error,corduroy_runtime=debug,corduroy_log=debug";
-        node.environment = vec![("CORDUROY_LOG_LEVEL", level.into()), ("CORDUROY_AUTOMATION_ENABLED", "true".into())];
+        node.environment =
+            vec![("CORDUROY_LOG_LEVEL".into(), level.into()), ("CORDUROY_AUTOMATION_ENABLED".into(), "true".into())];
     }
     let mut run = Run::start(cluster, 2).await;
     let tokens = Tokens::create(&run.cluster).await;
@@ -190,7 +191,7 @@ impl Tokens {
         let tokens = self.invalid.iter().map(|(_, token)| token).chain([&self.reader, &root]);
         secrets.extend(tokens.map(Token::as_str));
         for node in &cluster.nodes {
-            let process = Path::new("/proc").join(node.pid().to_string());
+            let process = Path::new("/proc").join(node.pid().unwrap().to_string());
             // The second text shows that the file is the right one.
             for (file, content) in [
                 (cluster.dir().join(format!("node-{}.log", node.id)), "the node is up"),

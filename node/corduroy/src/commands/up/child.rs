@@ -14,7 +14,7 @@ use std::{
     ffi::OsStr,
     future::pending,
     io::{Read as _, Seek as _, SeekFrom},
-    os::unix::process::ExitStatusExt as _,
+    os::unix::process::{CommandExt as _, ExitStatusExt as _},
     path::Path,
     process::{ExitStatus, Stdio},
 };
@@ -50,7 +50,7 @@ const TAIL: u64 = 16 << 10;
 
 /// All running node processes. They are killed when this is dropped.
 #[derive(Default)]
-pub(crate) struct Children {
+pub(super) struct Children {
     /// By id of the node.
     running: BTreeMap<u64, RunningNode>,
 }
@@ -63,8 +63,8 @@ struct RunningNode {
 
 /// The end of a node process. `status` is `None` if the system did not report it.
 #[derive(Debug)]
-pub(crate) struct NodeExit {
-    pub(crate) id: u64,
+pub(super) struct NodeExit {
+    pub(super) id: u64,
     status: Option<ExitStatus>,
 }
 
@@ -79,7 +79,7 @@ impl Children {
     }
 
     /// Starts the process of one node, which must not be running.
-    pub(crate) fn start(&mut self, layout: &Layout, member: &Member) -> Result<(), Failure> {
+    pub(super) fn start(&mut self, layout: &Layout, member: &Member) -> Result<(), Failure> {
         let mut process = start(layout, member)
             .map_err(|error| Failure::start(format!("cannot start the process of node {}: {error}", member.id)))?;
         let _stdin = process.stdin.take();
@@ -92,12 +92,12 @@ impl Children {
         self.running.len()
     }
 
-    pub(crate) fn pid(&self, id: u64) -> Option<u32> {
+    pub(super) fn pid(&self, id: u64) -> Option<u32> {
         self.running.get(&id).and_then(|node| node.process.id())
     }
 
     /// Waits for the next node to end. Waits forever if none is running.
-    pub(crate) async fn next_exit(&mut self) -> NodeExit {
+    pub(super) async fn next_exit(&mut self) -> NodeExit {
         if self.running.is_empty() {
             return pending().await;
         }
@@ -110,64 +110,62 @@ impl Children {
         node_exit
     }
 
-    /// Sends SIGKILL to one node. [`Children::next_exit`] reports its end.
-    pub(crate) fn kill_one(&mut self, id: u64) {
-        if let Some(node) = self.running.get_mut(&id) {
-            // Fails if the node has just ended.
-            let _ = node.process.start_kill();
-        }
-    }
-
-    /// Sends SIGTERM to all nodes.
+    /// Sends SIGTERM to all nodes. [`Children::next_exit`] reports their ends.
     pub(super) fn terminate(&self) {
-        self.running.keys().for_each(|id| self.terminate_one(*id));
-    }
-
-    /// Sends SIGTERM to one node. [`Children::next_exit`] reports its end.
-    pub(crate) fn terminate_one(&self, id: u64) {
         // Until `next_exit` reports the end of a node, no other process can get its id.
-        if let Some(pid) = self.pid(id).and_then(|pid| Pid::from_raw(pid.cast_signed())) {
+        for pid in self.running.keys().filter_map(|id| Pid::from_raw(self.pid(*id)?.cast_signed())) {
             // Fails if the node has just ended.
             let _ = kill_process(pid, Signal::TERM);
         }
     }
 
     /// Sends SIGKILL to all nodes and waits until they have ended.
-    pub(crate) async fn kill(&mut self) {
-        for id in self.running.keys().copied().collect::<Vec<_>>() {
-            self.kill_one(id);
+    pub(super) async fn kill(&mut self) {
+        for node in self.running.values_mut() {
+            // Fails if the node has just ended.
+            let _ = node.process.start_kill();
         }
+
         while !self.running.is_empty() {
             self.next_exit().await;
         }
     }
 }
 
-/// Starts the process of a node.
-///
-/// It writes to its log file, ends when this process does, and does not see a Ctrl-C in the terminal, as it has a
-/// process group of its own.
+/// Starts the process of a node, which writes to its log file.
 fn start(layout: &Layout, member: &Member) -> std::io::Result<Child> {
-    let mut command = Command::new(layout.program.clone().map_or_else(std::env::current_exe, Ok)?);
-    command.args(layout.arguments(member)).stdin(Stdio::piped());
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(layout.arguments(member));
+    supervise(command.as_std_mut());
+
     let path = layout.log_of(member);
     let log = folder::append(&path)?;
-    command.args(["--exit-with-parent", "--log-format", "json", "--output"]).arg(path).process_group(0);
-    command.stdout(Stdio::from(log.try_clone()?)).stderr(Stdio::from(log));
+    command.args(["--log-format", "json", "--output"]).arg(path);
+    command.stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()
+}
+
+/// Makes the command of a node end when this process does, which must keep its standard input open. It gets a process group of its own,
+/// so that it does not see a Ctrl-C in the terminal.
+pub(crate) fn supervise(command: &mut std::process::Command) {
+    command.arg("--exit-with-parent").stdin(Stdio::piped()).process_group(0);
     for variable in NODE_VARIABLES {
         command.env_remove(variable);
     }
-    command.env_remove("CORDUROY_FORMAT").envs(layout.environment.iter().cloned()).kill_on_drop(true).spawn()
+    command.env_remove("CORDUROY_FORMAT");
+}
+
+/// Whether a node has ended without an error: after SIGTERM, or because it has left the cluster.
+pub(crate) fn is_clean(status: ExitStatus) -> bool {
+    status.success() || status.code() == Some(exit::REMOVED_CHILD)
 }
 
 impl NodeExit {
-    /// Whether the node has ended without an error: after SIGTERM, or because it has left the cluster.
-    pub(crate) fn is_clean(&self) -> bool {
-        self.status.is_some_and(|status| status.success()) || self.is_removed()
+    pub(super) fn is_clean(&self) -> bool {
+        self.status.is_some_and(is_clean)
     }
 
     /// Halt reason, exit code or signal, as text.
-    pub(crate) fn reason(&self) -> String {
+    pub(super) fn reason(&self) -> String {
         self.status.map_or_else(|| "ended with an unknown status".to_owned(), describe_status)
     }
 
@@ -182,7 +180,7 @@ impl NodeExit {
     }
 
     /// Reason of the exit, last line of the log, and the command that starts the node again or replaces it.
-    pub(crate) fn describe(&self, layout: &Layout) -> String {
+    pub(super) fn describe(&self, layout: &Layout) -> String {
         let member = layout.member(self.id);
         let id = layout.id_of(member).unwrap_or(self.id);
         if self.is_removed() {
@@ -201,13 +199,13 @@ impl NodeExit {
         {
             return format!("{text}\n{advice}");
         }
-        let program = layout.program.as_ref().map_or_else(super::program_name, |program| program.display().to_string());
+        let program = super::program_name();
         let arguments = layout.arguments(member).join(OsStr::new(" "));
         text + &format!("\n  to start it again: {program} {}", arguments.display())
     }
 }
 
-fn describe_status(status: ExitStatus) -> String {
+pub(crate) fn describe_status(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(0), _) => "ended with exit code 0".to_owned(),
         (Some(exit::REMOVED_CHILD), _) => "has left the cluster".to_owned(),
@@ -249,7 +247,7 @@ fn tail(log: &Path) -> Option<String> {
 }
 
 /// The last line of a log file that is not empty. If it is JSON, only its message.
-fn last_line(log: &Path) -> Option<String> {
+pub(crate) fn last_line(log: &Path) -> Option<String> {
     let tail = tail(log)?;
     let line = tail.lines().rev().find(|line| !line.trim().is_empty())?;
     let parsed: Option<serde_json::Value> = serde_json::from_str(line).ok();
@@ -272,7 +270,7 @@ mod tests {
     #[test]
     fn exit_is_described_by_the_previous_log_if_the_newest_is_empty() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = Layout::temporary(dir.path().to_owned(), 1, &["none"], false).expect("free ports");
+        let layout = Layout::single(dir.path().to_owned(), false);
         let newest = dir.path().join("node-1.log");
         let previous = dir.path().join("node-1.log.1");
         std::fs::write(newest, "").expect("written");
@@ -286,7 +284,7 @@ mod tests {
     #[test]
     fn removed_or_damaged_node_is_not_to_be_started_again() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = Layout::temporary(dir.path().to_owned(), 1, &["none"], false).expect("free ports");
+        let layout = Layout::single(dir.path().to_owned(), false);
         let describe = |code: i32, log: &str| {
             std::fs::write(dir.path().join("node-1.log"), log).expect("written");
             NodeExit { id: 1, status: Some(ExitStatus::from_raw(code << 8)) }.describe(&layout)

@@ -10,7 +10,7 @@ use crate::exit::Failure;
 use corduroy_log::{
     Env, OpenError,
     wal::{Identity, lock_offline},
-    world::{Disk as _, DiskLock},
+    world::DiskLock,
 };
 use corduroy_tls::{Addresses, ClusterKey};
 use figment::{

@@ -9,11 +9,10 @@ use super::{
 };
 use crate::{exit::Failure, http_client::HttpClient, output::confirm};
 use corduroy_client::{Admin, Credentials};
-use corduroy_log::world::{DiskLock, real::reserve_ports};
+use corduroy_log::world::DiskLock;
 use corduroy_runtime::program;
 use corduroy_tls::{Addresses, ClusterKey};
 use std::{
-    collections::BTreeSet,
     ffi::OsString,
     io,
     net::TcpListener,
@@ -24,54 +23,46 @@ use uuid::Uuid;
 
 /// A cluster on this machine.
 #[derive(Debug)]
-pub(crate) struct Layout {
-    pub(crate) dir: PathBuf,
+pub(super) struct Layout {
+    pub(super) dir: PathBuf,
     pub(super) cluster: String,
     /// `None`: the cluster runs without security.
     key: Option<ClusterKey>,
     /// The nodes that started the cluster, as all nodes have them in their configuration.
     first: Vec<Member>,
     /// The nodes to run.
-    pub(crate) members: Vec<Member>,
-    /// Ids of nodes with a configuration file of their own, by [`Layout::write_node_config`].
-    custom: BTreeSet<u64>,
-    /// Program of the nodes, if it is not this one. See [`Cluster::use_program`](crate::cluster::Cluster::use_program).
-    pub(crate) program: Option<PathBuf>,
-    /// Variables that the nodes get beside those of this process.
-    pub(crate) environment: Vec<(String, String)>,
-    /// Lock on `dir`. `None` for a temporary cluster.
+    pub(super) members: Vec<Member>,
+    /// Lock on `dir`. `None` in tests.
     _lock: Option<Box<dyn DiskLock>>,
 }
 
 /// A node of a layout.
 #[derive(Clone, Debug)]
-pub(crate) struct Member {
+pub(super) struct Member {
     /// Number of the node in the directory. It is also its id in the cluster, unless the node [joins](Member::joins).
-    pub(crate) id: u64,
+    pub(super) id: u64,
     pub(super) http: u16,
-    /// Port for clients. In a copy for [`Layout::write_node_config`] it may be that of a proxy.
-    pub(crate) grpc: u16,
-    /// Port for the other nodes, likewise.
-    pub(crate) peer: u16,
+    pub(super) grpc: u16,
+    pub(super) peer: u16,
     pub(super) admin: u16,
     pub(super) kafka: Option<u16>,
     /// Services to run. `None`: all.
-    pub(crate) services: Option<Vec<String>>,
+    pub(super) services: Option<Vec<String>>,
     /// The node joins the running cluster, or has done so, and got its id from there.
     pub(super) joins: bool,
 }
 
 impl Member {
-    pub(crate) fn http(&self) -> String {
+    pub(super) fn http(&self) -> String {
         address(self.http)
     }
-    pub(crate) fn grpc(&self) -> String {
+    pub(super) fn grpc(&self) -> String {
         address(self.grpc)
     }
     pub(super) fn peer(&self) -> String {
         address(self.peer)
     }
-    pub(crate) fn admin(&self) -> String {
+    pub(super) fn admin(&self) -> String {
         address(self.admin)
     }
     pub(super) fn kafka(&self) -> Option<String> {
@@ -126,61 +117,23 @@ impl Layout {
         let is_secure = args.secure || key_of(&args.data).exists();
         let key = is_secure.then(|| open_key(&args.data)).transpose()?;
         let cluster = cluster_id(key.as_ref(), cluster);
-        let layout = Layout {
-            dir: args.data.clone(),
-            cluster,
-            key,
-            first,
-            members,
-            custom: BTreeSet::new(),
-            program: None,
-            environment: Vec::new(),
-            _lock: Some(lock),
-        };
+        let layout = Layout { dir: args.data.clone(), cluster, key, first, members, _lock: Some(lock) };
         layout.write(&settings)?;
         Ok(layout)
     }
 
-    /// Creates a temporary cluster in an empty directory, on unused ports. Without `services` the nodes run all.
-    /// `secure`: with a cluster key.
-    pub(crate) fn temporary(dir: PathBuf, nodes: u64, services: &[&str], secure: bool) -> Result<Self, Failure> {
-        let services =
-            Some(services.iter().map(|name| (*name).to_owned()).collect()).filter(|named: &Vec<_>| !named.is_empty());
-        let member = |id| {
-            let http = unused_port()?;
-            let grpc = unused_port()?;
-            let peer = unused_port()?;
-            let admin = unused_port()?;
-            Ok(Member { id, http, grpc, peer, admin, kafka: None, services: Clone::clone(&services), joins: false })
-        };
-        let members = (1..=nodes).map(member).collect::<Result<Vec<_>, Failure>>()?;
-        let key = secure.then(|| open_key(&dir)).transpose()?;
+    /// Creates the layout of one node without services in an empty directory, on ports that are not checked.
+    #[cfg(test)]
+    pub(super) fn single(dir: PathBuf, is_secure: bool) -> Self {
+        let services = Some(vec!["none".to_owned()]);
+        let members = vec![Member { id: 1, http: 1, grpc: 2, peer: 3, admin: 4, kafka: None, services, joins: false }];
+        let key = is_secure.then(|| open_key(&dir).expect("the directory is writable"));
         let cluster = cluster_id(key.as_ref(), None);
-        let layout = Layout {
-            dir,
-            cluster,
-            key,
-            first: members.clone(),
-            members,
-            custom: BTreeSet::new(),
-            program: None,
-            environment: Vec::new(),
-            _lock: None,
-        };
-        layout.write("")?;
-        Ok(layout)
-    }
-
-    /// Gives each node an unused port for Kafka clients. Returns the addresses.
-    pub(crate) fn add_kafka_ports(&mut self) -> Result<Vec<String>, Failure> {
-        for member in &mut self.members {
-            member.kafka = Some(unused_port()?);
-        }
-        Ok(self.members.iter().filter_map(Member::kafka).collect())
+        Layout { dir, cluster, key, first: members.clone(), members, _lock: None }
     }
 
     /// Path of the cluster key. `None`: the nodes run without security.
-    pub(crate) fn key_file(&self) -> Option<PathBuf> {
+    pub(super) fn key_file(&self) -> Option<PathBuf> {
         self.key.as_ref().map(|_| key_of(&self.dir))
     }
 
@@ -196,12 +149,12 @@ impl Layout {
     }
 
     /// Credentials of the owner of the cluster key. `None`: the nodes run without security.
-    pub(crate) fn credentials(&self) -> Option<Credentials> {
+    pub(super) fn credentials(&self) -> Option<Credentials> {
         self.key.as_ref().map(|key| key.credentials(self.addresses()))
     }
 
     /// Creates a client for the admin API of all nodes.
-    pub(crate) fn admin(&self, timeout: Duration) -> Result<Admin, Failure> {
+    pub(super) fn admin(&self, timeout: Duration) -> Result<Admin, Failure> {
         Ok(match self.credentials() {
             Some(credentials) => Admin::with_credentials(credentials, timeout)?,
             None => Admin::new(self.members.iter().map(Member::admin), timeout)?,
@@ -209,47 +162,32 @@ impl Layout {
     }
 
     /// Creates a client for the HTTP API of all nodes. Their loopback addresses have no encryption.
-    pub(crate) fn http_client(&self, credentials: Option<&Credentials>) -> Result<HttpClient, Failure> {
-        let nodes = self.members.iter().map(Member::http).collect();
-        match credentials {
-            Some(credentials) => HttpClient::with_credentials(nodes, credentials, false)
-                .map_err(|error| Failure::usage(error.to_string())),
-            None => Ok(HttpClient::new(nodes)),
-        }
+    pub(super) fn http_client(&self, credentials: Option<&Credentials>) -> Result<HttpClient, Failure> {
+        HttpClient::on_loopback(self.members.iter().map(Member::http).collect(), credentials)
     }
 
     /// Path of `cluster.toml`, which is also the configuration file of the nodes.
-    pub(crate) fn file(&self) -> PathBuf {
+    pub(super) fn file(&self) -> PathBuf {
         self.dir.join(FILE)
-    }
-
-    /// Writes a configuration file for one node, in which the nodes have the ports of `members`. The node still listens
-    /// on its own ports. Takes effect when the node starts.
-    pub(crate) fn write_node_config(&mut self, id: u64, members: &[Member]) -> Result<(), Failure> {
-        let file = config_of(&self.dir, id);
-        let written = folder::write(&file, &(cluster_toml(&self.cluster, "", members) + &listen_toml(self.member(id))));
-        written.map_err(|error| Failure::start(format!("cannot write {}: {error}", file.display())))?;
-        self.custom.insert(id);
-        Ok(())
     }
 
     /// Path of the configuration file of one node.
     fn file_of(&self, member: &Member) -> PathBuf {
-        match member.joins || self.custom.contains(&member.id) {
+        match member.joins {
             true => config_of(&self.dir, member.id),
             false => self.file(),
         }
     }
 
-    pub(crate) fn data_of(&self, member: &Member) -> PathBuf {
+    pub(super) fn data_of(&self, member: &Member) -> PathBuf {
         data_of(&self.dir, member.id)
     }
 
-    pub(crate) fn log_of(&self, member: &Member) -> PathBuf {
+    pub(super) fn log_of(&self, member: &Member) -> PathBuf {
         log_of(&self.dir, member.id)
     }
 
-    pub(crate) fn member(&self, id: u64) -> &Member {
+    pub(super) fn member(&self, id: u64) -> &Member {
         self.members.iter().find(|member| member.id == id).expect("children are members")
     }
 
@@ -400,14 +338,6 @@ fn cluster_toml(cluster: &str, settings: &str, members: &[Member]) -> String {
 fn listen_toml(member: &Member) -> String {
     let (http, grpc, peer, admin) = (member.http(), member.grpc(), member.peer(), member.admin());
     format!("\n[listen]\nhttp = {http:?}\ngrpc = {grpc:?}\npeer = {peer:?}\nadmin = {admin:?}\n")
-}
-
-/// A port on loopback that no other temporary cluster gets until this process ends.
-///
-/// # Errors
-/// No port is free.
-pub fn unused_port() -> Result<u16, Failure> {
-    reserve_ports(1).map_err(|error| Failure::start(format!("cannot choose a port: {error}")))
 }
 
 /// Fails if a port is assigned twice.

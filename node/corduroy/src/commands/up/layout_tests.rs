@@ -223,7 +223,7 @@ fn cluster_has_the_id_of_its_key() {
 fn printed_flags_lead_to_this_cluster() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let other = Some(Path::new("other.cred"));
-    let layout = |secure| Layout::temporary(dir.path().to_owned(), 1, &["none"], secure).expect("free ports");
+    let layout = |secure| Layout::single(dir.path().to_owned(), secure);
     let (open, secure) = (layout(false), layout(true));
     let flags = |layout: &Layout, found| layout.flags(found, "--grpc", 7000, Member::grpc);
     let address = format!(" --grpc {}", open.members[0].grpc());
@@ -376,28 +376,6 @@ fn busy_ports_are_reported_with_node_and_flag() {
     let port = taken.local_addr().expect("bound").port();
     let text = refusal(&Args { http_port: Some(port - 1), ..args(&dir.path().join("data"), 1) });
     assert!(text.starts_with(&format!("port {port} (node 1, HTTP, --http-port) is in use")), "{text}");
-}
-
-#[test]
-fn node_config_changes_other_ports_but_not_listening_ports() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut layout = Layout::temporary(dir.path().to_owned(), 3, &["none"], false).expect("free ports");
-    let mut members = layout.members.clone();
-    (members[0].peer, members[1].grpc) = (1001, 1002);
-    layout.write_node_config(3, &members).expect("written");
-    let config = |id: u64| {
-        let mut arguments = layout.arguments(layout.member(id)).into_iter().skip_while(|a| a != "--config");
-        let file = arguments.nth(1).map(PathBuf::from);
-        let data = Some("data".into());
-        let flags = Flags { node_id: Some(id), data, insecure_dev: Some(true), ..Flags::default() };
-        NodeConfig::load(&ConfigSources { file, flags, ..ConfigSources::default() })
-            .expect("a configuration that nodes take")
-    };
-    let (custom, other) = (config(3), config(2));
-    assert_eq!((&*custom.log.nodes[0].peer, &*custom.log.nodes[1].grpc), ("127.0.0.1:1001", "127.0.0.1:1002"));
-    assert_eq!(custom.log.nodes[2].peer, layout.member(3).peer());
-    assert_eq!(custom.listen.grpc.to_string(), layout.member(3).grpc());
-    assert_eq!(other.log.nodes[0].peer, layout.member(1).peer());
 }
 
 #[test]

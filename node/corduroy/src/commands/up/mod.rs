@@ -12,7 +12,7 @@
 
 pub(crate) mod child;
 mod folder;
-pub(crate) mod layout;
+mod layout;
 mod nodes;
 pub(crate) mod wait;
 
@@ -173,14 +173,14 @@ async fn run_cluster(
         }
     }
     let running = AtomicUsize::new(layout.members.len());
-    let ready = wait::until_ready(layout, &running);
+    let admin = layout.admin(wait::STATUS_TIMEOUT)?;
+    let ready = wait::until_ready(&admin, &running);
     tokio::pin!(ready);
     let mut is_ready = false;
     let mut newcomers: VecDeque<&Member> = layout.members.iter().filter(|m| layout.id_of(m).is_none()).collect();
     loop {
         tokio::select! {
-            outcome = &mut ready, if !is_ready => {
-                outcome?;
+            () = &mut ready, if !is_ready => {
                 is_ready = true;
                 announce(layout, children, format).await?;
             }

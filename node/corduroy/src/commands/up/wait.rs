@@ -1,7 +1,7 @@
 //! Waits until a cluster is ready, and shows the progress on standard error.
 use super::layout::{Layout, Member};
-use crate::{commands::members::has_low_disk, exit::Failure, output::table};
-use corduroy_client::{ClusterStatus, NodeView};
+use crate::{commands::members::has_low_disk, output::table};
+use corduroy_client::{Admin, ClusterStatus, NodeView};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::{
     io::{self, IsTerminal as _},
@@ -10,6 +10,8 @@ use std::{
 };
 use tokio::time::sleep;
 
+/// Timeout of one request for the state of the cluster.
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the state of the cluster is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time to wait for all running nodes, including new ones that join. After it, a majority is enough.
@@ -18,15 +20,14 @@ const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(30);
 const EXPLAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// Resolves when the cluster is ready for requests. `running`: the number of nodes that run, or will.
-pub(crate) async fn until_ready(layout: &Layout, running: &AtomicUsize) -> Result<(), Failure> {
-    let admin = layout.admin(Duration::from_secs(5))?;
+pub(crate) async fn until_ready(admin: &Admin, running: &AtomicUsize) {
     let mut progress = ProgressLine::new();
     loop {
         let cluster = admin.cluster().await.unwrap_or_default();
         let running = running.load(Ordering::Relaxed);
         if is_ready(&cluster, running, progress.since.elapsed()) {
             progress.finish();
-            return Ok(());
+            return;
         }
         progress.show(&summary(&cluster, running));
         progress.explain_delay(&cluster);

@@ -13,7 +13,7 @@ impl Ledger {
     /// # Errors
     /// The services stay busy, or a record is missing or cannot be read.
     pub async fn read(cluster: &Cluster) -> Result<Ledger, Failure> {
-        let nodes: Vec<String> = cluster.ids().into_iter().map(|id| cluster.admin_of(id)).collect();
+        let nodes: Vec<String> = cluster.ids().into_iter().map(|id| cluster.node(id).admin()).collect();
         until_idle(&cluster.admin()?, &nodes).await?;
         let client = cluster.client(IN_FLIGHT).await?;
         let mut ledger = Ledger::default();
