@@ -7,7 +7,7 @@ mod dead_letters;
 pub(crate) mod groups;
 mod inspect;
 mod states;
-mod timers;
+pub(crate) mod timers;
 mod why;
 
 pub(crate) use self::why::{StepJson, StoryJson};

@@ -1,7 +1,7 @@
 //! Lists the pending timers and effects of all services.
 use super::partitions_of;
 use crate::{
-    api::http::{Call, Json, Limit, Problem, Query, Routes, get},
+    api::http::{Call, Json, Limit, Problem, Query, Routes, get, time},
     security::access::Right,
     service::Content,
 };
@@ -30,7 +30,7 @@ struct Filter {
     key: Option<String>,
 }
 
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Timer {
     pub id: String,
@@ -40,10 +40,8 @@ pub(crate) struct Timer {
     pub name: String,
     /// Why the last attempt of an effect has failed.
     pub error: Option<String>,
-    /// Log time at which it fires, in microseconds since 1970.
-    #[serde(serialize_with = "crate::api::http::time::serialize")]
-    #[schemars(with = "String")]
-    pub due: u64,
+    /// Log time at which it fires, as RFC 3339.
+    pub due: String,
     /// It is an effect that runs now, or waits for its turn.
     pub in_progress: bool,
     /// Name of the command that it sends to its service, or of the effect.
@@ -84,7 +82,7 @@ async fn list(
             name: name_of(&timer) + if in_progress { ", in progress" } else { "" },
             in_progress,
             error: timer.effect.map(|effect| effect.error).filter(|error| !error.is_empty()),
-            due: timer.due,
+            due: time::show(timer.due),
             command: command.name,
             data: command.data,
             key: timer.key,
