@@ -22,6 +22,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let generator = configure().client_mod_attribute(".", with_grpc).server_mod_attribute(".", with_grpc);
     let generator = generator.extern_path(".corduroy.v1.Header", "crate::Header");
     let generator = generator.extern_path(".corduroy.v1.Record", "crate::NewRecord");
+    let generator = generator.extern_path(".corduroy.v1.ServiceBuild", "crate::ServiceBuild");
+    let generator = generator.extern_path(".corduroy.runtime.v1.Position", "crate::PartitionOffset");
     // They are rare, and would be most of the size of every step.
     let generator = generator.boxed("Step.dead_letter").boxed("Step.parks");
     generator.bytes(".").compile_fds(descriptors)?;

@@ -4,9 +4,10 @@ use crate::{
     id::{NodeId, Offset},
     producer::ProducerId,
 };
+use corduroy_proto::ErrorKind;
 use std::{fmt, io, path::PathBuf, time::Duration};
 
-/// Why an operation of the log failed.
+/// Why an operation of the log failed. [`LogError::kind`] says what to do next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogError {
@@ -216,6 +217,42 @@ pub enum LogError {
     /// The node is shutting down, or the partition was closed for the reason given.
     #[error("stopped: {0}")]
     Stopped(String),
+}
+
+impl LogError {
+    /// What the caller can do next.
+    ///
+    /// ```
+    /// use corduroy_log::{ErrorKind, LogError};
+    ///
+    /// assert_eq!(LogError::Unavailable("no majority".into()).kind(), ErrorKind::Unavailable);
+    /// assert_eq!(LogError::UnknownTopic("oders".into()).kind(), ErrorKind::Rejected);
+    /// ```
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::NotLeader { .. }
+            | Self::NotHosted { .. }
+            | Self::Busy { .. }
+            | Self::Full { .. }
+            | Self::Unavailable(_)
+            | Self::Stopped(_) => ErrorKind::Unavailable,
+            Self::UnknownOutcome(_) => ErrorKind::UnknownOutcome,
+            Self::OffsetMismatch { .. }
+            | Self::KeyMismatch { .. }
+            | Self::OutOfSequence { .. }
+            | Self::ProducerFenced { .. }
+            | Self::AlreadyAppended { .. }
+            | Self::CursorFenced { .. }
+            | Self::TopicExists(_) => ErrorKind::Conflict,
+            Self::OffsetOutOfRange { .. } | Self::Trimmed { .. } | Self::Restored { .. } => ErrorKind::OutOfRange,
+            Self::TooMany { .. }
+            | Self::UnknownTopic(_)
+            | Self::PartitionOutOfRange { .. }
+            | Self::RecordTooLarge { .. }
+            | Self::BatchTooLarge { .. }
+            | Self::Invalid(_) => ErrorKind::Rejected,
+        }
+    }
 }
 
 /// The offset of a key's last record, as part of a sentence.

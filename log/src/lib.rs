@@ -11,7 +11,6 @@
 //!            └◀── AppliedState: offsets, readers, subscribers ◀── commit ◀──────────────────────────┘
 //! ```
 //!
-//! - [`view`]: read models that follow the log and are rebuilt from it if anything is wrong with them.
 //! - [`backup`]: copies a running cluster into a directory, and restores a new cluster from it.
 //! - [`offline`]: reads the records of a node that is not running.
 //! - [`world`]: disk, network, clock, randomness and tasks, for code that also runs in a simulation.
@@ -69,6 +68,7 @@ mod partition;
 
 mod raft;
 
+#[doc(hidden)]
 pub mod view;
 
 // All replicas of a node: the cluster map, subscriptions without a local replica, reactions to faults.
@@ -106,7 +106,7 @@ pub use self::{
     id::{ClusterId, LogId, NodeId, Offset, PartitionId, Term, Vote},
     join::{JoinError, JoinRequest, join, saved_address},
     limits::Limits,
-    log::{Leadership, Log, Member, MemberState, Readiness, Removal, Subscription, TopicSize},
+    log::{Leadership, Log, Member, MemberState, Readiness, Subscription, TopicSize},
     partition::{
         AppendOptions, CURSOR_NAME_BYTES, Expect, LimitUsage, Partition, PartitionInfo, PlacedBatch, ReadResult,
         RetentionDelay, Role, check_cursor_name,
@@ -119,8 +119,8 @@ pub use self::{
     world::{Env, OnHalt},
 };
 pub use corduroy_proto::{
-    Ack, Consistency, Cursor, Header, KeyPage, NewRecord, NewTopic, Record, Retention, TimeOffset, Timestamp,
-    partition_for_key, v1::ServiceBuild,
+    Ack, Consistency, Cursor, ErrorKind, Header, KeyPage, NewRecord, NewTopic, Record, Removal, Retention,
+    ServiceBuild, TimeOffset, Timestamp, partition_for_key,
 };
 
 // For `corduroy-runtime`, which runs services on the log. Not part of the public API.

@@ -9,13 +9,15 @@ pub mod v1 {
     #![allow(clippy::all, missing_docs)]
     include!(concat!(env!("OUT_DIR"), "/corduroy.v1.rs"));
 
-    pub use crate::{Header, NewRecord as Record};
+    pub use crate::{Header, NewRecord as Record, ServiceBuild};
 }
 
 /// Package `corduroy.runtime.v1`: messages and stored state of the service runtime.
 pub mod runtime {
     #![allow(clippy::all, missing_docs)]
     include!(concat!(env!("OUT_DIR"), "/corduroy.runtime.v1.rs"));
+
+    pub use crate::PartitionOffset as Position;
 }
 
 /// Package `corduroy.groups.v1`: consumer groups.
@@ -25,6 +27,8 @@ pub mod groups {
 }
 
 mod backoff;
+mod error_kind;
+mod members;
 mod read;
 mod record;
 mod time;
@@ -32,7 +36,9 @@ mod topic;
 
 pub use self::{
     backoff::Backoff,
-    read::{Consistency, Cursor, KeyPage, TimeOffset},
+    error_kind::ErrorKind,
+    members::{Removal, ServiceBuild},
+    read::{Consistency, Cursor, KeyPage, PartitionOffset, TimeOffset},
     record::{Ack, Header, MisplacedKey, NewRecord, Record, check_keys, partition_for_batch, partition_for_key},
     time::Timestamp,
     topic::{NewTopic, Retention},

@@ -18,6 +18,7 @@ pub enum Consistency {
 
 impl Consistency {
     /// The fields `consistency` and `session_offset` of a request.
+    #[doc(hidden)]
     pub fn to_wire(self) -> (i32, u64) {
         match self {
             Consistency::Linearizable => (v1::Consistency::Linearizable.into(), 0),
@@ -27,6 +28,7 @@ impl Consistency {
     }
 
     /// Reads the fields of a request. A level that is missing or unknown becomes the strongest.
+    #[doc(hidden)]
     pub fn from_wire(consistency: i32, session_offset: u64) -> Self {
         match v1::Consistency::try_from(consistency) {
             Ok(v1::Consistency::Stale) => Consistency::Stale,
@@ -75,6 +77,7 @@ pub struct Cursor {
 
 impl Cursor {
     /// The message for a cursor with this name.
+    #[doc(hidden)]
     pub fn to_wire(self, name: String) -> v1::Cursor {
         v1::Cursor {
             name,
@@ -95,4 +98,18 @@ impl From<&v1::Cursor> for Cursor {
             metadata: cursor.metadata.as_str().into(),
         }
     }
+}
+
+/// How far a partition was written or read. A read with [`Consistency::Session`] of this offset sees everything before it.
+#[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+pub struct PartitionOffset {
+    /// Name of the topic, which for a service is its own name.
+    #[prost(string, tag = "1")]
+    pub topic: String,
+    /// Number of the partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The offset after the last record.
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
 }

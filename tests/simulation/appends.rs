@@ -317,7 +317,7 @@ fn cursors_survive_failover_and_fence_replaced_consumers() {
         };
         let (one, all) = cluster.on(follower, fetch).await.unwrap().unwrap();
         assert_eq!(one.map(|cursor| (cursor.offset, cursor.fence)), Some((5, 2)));
-        assert_eq!(all.iter().map(|(name, _)| &name[..]).collect::<Vec<_>>(), ["mail"]);
+        assert_eq!(all.keys().collect::<Vec<_>>(), ["mail"]);
     });
 }
 

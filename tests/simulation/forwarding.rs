@@ -300,7 +300,7 @@ fn conditions_stamps_and_cursors_work_alike_on_any_node() {
         commit("9", 0, 0).await.unwrap();
         assert_eq!(
             log.cursors(TOPIC, 0, "1", 1, Consistency::Linearizable).await,
-            Ok(vec![(name.clone(), cursor.clone())])
+            Ok([(name.clone(), cursor.clone())].into())
         );
         assert_eq!(read(&name).await, Ok(Some(cursor)));
         log.delete_cursor(TOPIC, 0, &name).await.unwrap();

@@ -173,8 +173,7 @@ async fn load(args: &Args, client: &Client, kafka_ports: Option<Vec<String>>) ->
             progress: progress.clone(),
         };
         match kafka_ports.clone() {
-            Some(ports) => producers
-                .spawn(async { load.run_kafka(ports).await.map_err(|error| Failure::refused(error.to_string())) }),
+            Some(ports) => producers.spawn(async { load.run_kafka(ports).await.map_err(Failure::refused) }),
             None => producers.spawn(load.run()),
         };
     }

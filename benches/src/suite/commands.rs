@@ -114,7 +114,8 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CommandsReport, Failu
         let path = format!("/counters/{key}");
         let id = format!("bench-{number}");
         let request = HttpRequest { body: Some(r#"{"amount":1}"#.into()), ..HttpRequest::post(&path, &id) };
-        client.send(number as usize, &request, TIMEOUT).await?.0.success(&path).map(drop)
+        let response = client.send(number as usize, &request, TIMEOUT).await.map_err(Failure::refused)?;
+        response.success(&path).map(drop).map_err(Failure::refused)
     };
     let http = closed_loop(args, cluster, over_http).await?;
 
@@ -125,7 +126,7 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CommandsReport, Failu
     let directly = async move |_, key: u64| {
         let options = CommandOptions::new(sender.new_id());
         let answer = sender.command::<Counter>(&key.to_string(), &Add { amount: 1 }, &options).await;
-        answer.map(drop).map_err(|error| error.to_string())
+        answer.map(drop).map_err(Failure::refused)
     };
     let in_process = closed_loop(args, cluster, directly).await?;
 
@@ -133,7 +134,7 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CommandsReport, Failu
     let mut sum = 0;
     for key in 0..args.keys {
         let count = services.get::<Counter>(&key.to_string(), corduroy_log::Consistency::Linearizable).await;
-        sum += count.map_err(|error| Failure::refused(error.to_string()))?.value.unwrap_or_default().sum;
+        sum += count.map_err(Failure::refused)?.value.unwrap_or_default().sum;
     }
     Ok(CommandsReport { callers: args.callers, http, in_process, sum })
 }
@@ -156,14 +157,14 @@ async fn embed_leader(cluster: &mut Cluster) -> Result<Services, Failure> {
 }
 
 /// Runs the callers. `send` gets the number of a command, and its key.
-async fn closed_loop<F: Future<Output = Result<(), String>> + Send>(
+async fn closed_loop<F: Future<Output = Result<(), Failure>> + Send>(
     &Args { seconds, callers, keys, .. }: &Args,
     cluster: &Cluster,
     send: impl FnOnce(u64, u64) -> F + Clone + Send + 'static,
 ) -> Result<Measurement, Failure> {
     let before = CpuClock::read(&cluster.pids());
     let began = Instant::now();
-    let mut running = JoinSet::<Result<Vec<Duration>, String>>::new();
+    let mut running = JoinSet::<Result<Vec<Duration>, Failure>>::new();
     for caller in 0..callers {
         let send = send.clone();
         running.spawn(async move {

@@ -1,6 +1,6 @@
 //! The admin client: cluster status and topic management.
 use crate::{
-    Error, MoveView, NewTopic, Retention, ServiceView,
+    Error, MoveView, NewTopic, Retention, ServiceBuild, ServiceView,
     client::{ATTEMPT_TIMEOUT, MAX_TIMEOUT},
     members::merge_services,
     pool::{Channel, Pool},
@@ -131,7 +131,7 @@ pub struct NodeView {
     /// Number of partitions that have a replica on this node.
     pub partitions: u32,
     /// Its code of each service, with the versions.
-    pub builds: Vec<v1::ServiceBuild>,
+    pub builds: Vec<ServiceBuild>,
     /// The latest protocol version that its build knows. The cluster uses the lowest one of all members. 0: unknown.
     pub protocol: u32,
     /// Version of its program. Empty if it does not answer.
@@ -330,7 +330,7 @@ impl Admin {
         Ok(merge(&answers))
     }
 
-    /// Returns the status of one node.
+    /// Returns the status of one node. Like the other hidden methods, it is for the command line and returns messages of the protocol.
     ///
     /// # Errors
     /// `Unreachable`, `Lost`, `Timeout`.
@@ -341,6 +341,7 @@ impl Admin {
     /// assert_eq!(status.node, 1);
     /// # Ok(()) }) }
     /// ```
+    #[doc(hidden)]
     pub async fn node_status(&self, address: &str) -> Result<v1::NodeStatusResponse, Error> {
         self.nodes.status(address).await
     }
@@ -349,6 +350,7 @@ impl Admin {
     ///
     /// # Errors
     /// As [`Admin::node_status`]; `Unavailable` while it recovers its log.
+    #[doc(hidden)]
     pub async fn diagnostics(
         &self,
         address: &str,
@@ -362,6 +364,7 @@ impl Admin {
     ///
     /// # Errors
     /// As [`Admin::cluster`], or the error of one node if none has taken the report.
+    #[doc(hidden)]
     pub async fn report_backup(&self, run: &v1::BackupRun) -> Result<(), Error> {
         let nodes = self.cluster().await?.nodes.into_iter().filter(|node| node.pid.is_some()).map(|node| node.admin);
         // The configured addresses may be the only ones that this client reaches.
@@ -477,6 +480,7 @@ impl Admin {
     ///
     /// # Errors
     /// `Unreachable`, `Timeout`, `NotAllowed`.
+    #[doc(hidden)]
     pub async fn read_replica(&self, request: v1::ReadReplicaRequest) -> Result<v1::ReadReplicaResponse, Error> {
         self.call(CallKind::Read, |mut node| async move { Ok(node.read_replica(request).await?.into_inner()) }).await
     }

@@ -3,6 +3,7 @@
 //! Each change has a stamp, so an attempt that arrives late does not undo the next change.
 use crate::{Client, Cursor, Error, ReadOptions, Records, retry::CallKind};
 use corduroy_proto::v1;
+use std::collections::BTreeMap;
 
 /// An offset, and what it refers to. A node refuses it if the topic was created again, or a restore has lost records before it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -209,7 +210,7 @@ impl Client {
     /// # use corduroy_client::ReadOptions;
     /// client.acquire_cursor("orders", 0, "mailer").await?;
     /// let cursors = client.cursors("orders", 0, &ReadOptions::default()).await?;
-    /// assert_eq!(cursors[0].0, "mailer");
+    /// assert!(cursors.contains_key("mailer"));
     /// # Ok(()) }) }
     /// ```
     pub async fn cursors(
@@ -217,12 +218,12 @@ impl Client {
         topic: &str,
         partition: u32,
         options: &ReadOptions,
-    ) -> Result<Vec<(String, Cursor)>, Error> {
+    ) -> Result<BTreeMap<String, Cursor>, Error> {
         let (consistency, session_offset) = options.consistency.to_wire();
         let topic = topic.to_owned();
         let after = String::new();
         let mut request = v1::ListCursorsRequest { topic, partition, consistency, session_offset, after };
-        let mut found: Vec<(String, Cursor)> = Vec::new();
+        let mut found: BTreeMap<String, Cursor> = BTreeMap::new();
         loop {
             let answer = self.ask_replica((&request.topic, partition), options, |mut node| {
                 let request = request.clone();
@@ -230,7 +231,7 @@ impl Client {
             });
             let v1::ListCursorsResponse { cursors, more } = answer.await?;
             found.extend(cursors.iter().map(|cursor| (cursor.name.clone(), cursor.into())));
-            match found.last() {
+            match found.last_key_value() {
                 Some((last, _)) if more => request.after.clone_from(last),
                 _ => return Ok(found),
             }

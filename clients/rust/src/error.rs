@@ -1,4 +1,5 @@
 //! Errors, by what the caller should do next.
+use corduroy_proto::ErrorKind;
 use std::{collections::BTreeMap, time::Duration};
 use tonic::{Code, ConnectError, Status};
 use tonic_types::StatusExt;
@@ -6,7 +7,7 @@ use tonic_types::StatusExt;
 /// The `domain` of gRPC error details from Corduroy nodes.
 const DOMAIN: &str = "corduroy";
 
-/// Why a call failed. Messages from nodes are passed on unchanged.
+/// Why a call failed. [`Error::kind`] says what to do next. Messages from nodes are passed on unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -179,33 +180,54 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the call had no effect, and can succeed later or at another node.
+    /// What the caller can do next.
     ///
     /// ```
-    /// # use corduroy_client::Error;
-    /// assert!(Error::Unavailable("no majority".into()).is_retryable());
-    /// assert!(!Error::UnknownOutcome("the connection broke".into()).is_retryable());
+    /// # use corduroy_client::{Error, ErrorKind};
+    /// assert_eq!(Error::Unavailable("no majority".into()).kind(), ErrorKind::Unavailable);
     /// // Read the new records first: the same append would be refused again.
-    /// assert!(!Error::OffsetMismatch { message: "it ends at 7".into(), actual: 7 }.is_retryable());
+    /// assert_eq!(Error::OffsetMismatch { message: "it ends at 7".into(), actual: 7 }.kind(), ErrorKind::Conflict);
     /// ```
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Unreachable(_)
+            | Self::Timeout(_)
+            | Self::NotLeader { .. }
+            | Self::NotHosted { .. }
+            | Self::Busy { .. }
+            | Self::Full { .. }
+            | Self::Unavailable(_)
+            | Self::Halted(_)
+            | Self::PrecedingFailed(_) => ErrorKind::Unavailable,
+            Self::UnknownOutcome(_) | Self::Lost(_) => ErrorKind::UnknownOutcome,
+            Self::OffsetMismatch { .. }
+            | Self::KeyMismatch { .. }
+            | Self::OutOfSequence { .. }
+            | Self::ProducerFenced { .. }
+            | Self::AlreadyAppended(_)
+            | Self::CursorFenced { .. }
+            | Self::TopicExists(_) => ErrorKind::Conflict,
+            Self::OffsetOutOfRange(_) | Self::Trimmed { .. } | Self::Restored { .. } => ErrorKind::OutOfRange,
+            Self::NotSignedIn(_) | Self::NotAllowed(_) => ErrorKind::Denied,
+            Self::TooMany(_)
+            | Self::UnknownTopic(_)
+            | Self::PartitionOutOfRange(_)
+            | Self::RecordTooLarge(_)
+            | Self::BatchTooLarge(_)
+            | Self::Refused { .. }
+            | Self::Invalid(_)
+            | Self::Protocol(_) => ErrorKind::Rejected,
+        }
+    }
+
+    /// Whether the kind is [`ErrorKind::Unavailable`]: the call had no effect, and can succeed later or at another node.
     pub fn is_retryable(&self) -> bool {
-        matches!(
-            self,
-            Error::Unreachable(_)
-                | Error::Timeout(_)
-                | Error::NotLeader { .. }
-                | Error::NotHosted { .. }
-                | Error::Busy { .. }
-                | Error::Full { .. }
-                | Error::Unavailable(_)
-                | Error::Halted(_)
-                | Error::PrecedingFailed(_)
-        )
+        self.kind() == ErrorKind::Unavailable
     }
 
     /// Whether the client itself is refused. Other nodes refuse it, too.
     pub(crate) fn is_denied(&self) -> bool {
-        matches!(self, Error::NotSignedIn(_) | Error::NotAllowed(_))
+        self.kind() == ErrorKind::Denied
     }
 
     /// Converts a gRPC status. `address` is the node that returned it.

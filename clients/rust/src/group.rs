@@ -116,6 +116,15 @@ pub struct GroupConsumer {
     task: JoinHandle<()>,
 }
 
+/// A partition that a [`GroupConsumer`] reads.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TopicPartition {
+    /// Name of the topic.
+    pub topic: String,
+    /// Number of the partition.
+    pub partition: u32,
+}
+
 impl GroupConsumer {
     /// Returns up to 500 records of one partition. Waits until there are some. A call marks all records returned before
     /// as processed. Returns `None` after a final error. This method is cancel safe.
@@ -185,7 +194,7 @@ impl GroupConsumer {
     }
 
     /// The topics and partitions that this member reads now, sorted.
-    pub fn partitions(&self) -> Vec<(String, u32)> {
+    pub fn partitions(&self) -> Vec<TopicPartition> {
         self.membership.partitions()
     }
 

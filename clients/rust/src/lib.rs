@@ -79,13 +79,13 @@ pub use admin::{Admin, ClusterStatus, DiskView, NodeView, PartitionView, TopicIn
 pub use client::{Client, ClientBuilder};
 pub use consumer::{Consumer, ConsumerBuilder, Records, StartAt};
 pub use corduroy_proto::{
-    Ack, Consistency, Cursor, Header, KeyPage, NewRecord, NewTopic, Record, Retention, TimeOffset, Timestamp,
-    partition_for_key,
+    Ack, Consistency, Cursor, ErrorKind, Header, KeyPage, NewRecord, NewTopic, Record, Removal, Retention,
+    ServiceBuild, TimeOffset, Timestamp, partition_for_key,
 };
 pub use corduroy_tls::Credentials;
 pub use error::Error;
-pub use group::{GroupBuilder, GroupConsumer};
-pub use members::{MoveView, Removal, ServiceView};
+pub use group::{GroupBuilder, GroupConsumer, TopicPartition};
+pub use members::{MoveView, ServiceView};
 pub use pool::{Channel, FORWARD_TO};
 pub use producer::{Delivery, Keyless, Producer, ProducerBuilder};
 pub use read::{Offsets, ReadOptions, RecordPage};

@@ -1,6 +1,6 @@
 //! Members of the cluster: which services they run, which nodes leave, and whose replicas are being moved.
 use crate::{Admin, Error, NodeView, TopicInfo, admin::topic, retry::CallKind};
-use corduroy_proto::v1;
+use corduroy_proto::{Removal, v1};
 use std::{collections::BTreeMap, time::Duration};
 
 /// A service, and the nodes that run it.
@@ -96,15 +96,6 @@ impl From<&v1::Move> for MoveView {
             waits_for: status.waits_for.clone(),
         }
     }
-}
-
-/// The removal of a node, which has begun.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Removal {
-    /// Number of partitions that have to move before the node has left.
-    pub partitions: u32,
-    /// After [`Admin::remove_lost_node`]: what became of each partition without a majority, as a sentence.
-    pub forced: Vec<String>,
 }
 
 impl Admin {

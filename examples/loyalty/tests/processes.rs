@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn ask(http: &HttpClient, method: &str, path: &str, body: Option<&Value>, key: &str) -> HttpResponse {
     let body = body.map(|body| body.to_string().into());
     let request = HttpRequest { method, path, key: Some(key), body, ..HttpRequest::default() };
-    http.send(0, &request, TIMEOUT).await.expect("two of three nodes run").0
+    http.send(0, &request, TIMEOUT).await.expect("two of three nodes run")
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -72,7 +72,7 @@ async fn each_sale_is_once_in_sqlite_and_postgres_when_nodes_are_killed() -> Res
             body: Some("\"ada\"".into()),
             ..HttpRequest::default()
         };
-        assert_eq!(http.send(0, &request, TIMEOUT).await.unwrap().0.status, 200);
+        assert_eq!(http.send(0, &request, TIMEOUT).await.unwrap().status, 200);
     };
     let [watcher, blocker] = [connect(&database).await, connect(&database).await];
     let mut sold = 0;
@@ -111,7 +111,7 @@ async fn each_sale_is_once_in_sqlite_and_postgres_when_nodes_are_killed() -> Res
     for node in 0..3 {
         let request = HttpRequest { method: "GET", path: "/customers/ada", ..HttpRequest::default() };
         until("the same rows in SQLite", async || {
-            let mut found = http.send(node, &request, TIMEOUT).await.unwrap().0.body;
+            let mut found = http.send(node, &request, TIMEOUT).await.unwrap().body;
             found.as_array_mut().into_iter().for_each(|seats| seats.sort_by_key(ToString::to_string));
             found == json!(seats)
         })

@@ -47,6 +47,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// A way to reach [`Log::read_replica`] on some node of a cluster.
 pub trait BackupSource: Sync {
     /// Sends a request. An error ends the backup, so try other nodes first.
+    #[doc(hidden)]
     fn read(&self, request: ReadReplicaRequest) -> BoxFuture<'_, Result<ReadReplicaResponse, BackupError>>;
 }
 

@@ -17,6 +17,7 @@ use corduroy_proto::{
 impl Log {
     /// Answers a request of [`back_up`](super::back_up), from this node's replica or that of another node. The answer
     /// has all data of the partition, so only administrators may ask. Failures are part of the response.
+    #[doc(hidden)]
     pub async fn read_replica(&self, request: ReadReplicaRequest) -> ReadReplicaResponse {
         let answer = |part| ReadReplicaResponse { node: self.node(), part: Some(part) };
         let id = PartitionId(request.partition);

@@ -9,6 +9,7 @@ use corduroy_proto::{
     },
 };
 use futures::{FutureExt as _, future::BoxFuture};
+use std::collections::BTreeMap;
 
 type NamedCursors = Vec<(String, Cursor)>;
 
@@ -95,10 +96,10 @@ impl Log {
         from: &str,
         limit: u32,
         consistency: Consistency,
-    ) -> Result<NamedCursors, LogError> {
+    ) -> Result<BTreeMap<String, Cursor>, LogError> {
         let (consistency, session_offset) = consistency.to_wire();
         let read = Action::Read(Read { limit, is_exact: false, consistency, session_offset });
-        self.call_cursors(topic, partition, from, read).await
+        self.call_cursors(topic, partition, from, read).await.map(BTreeMap::from_iter)
     }
 
     fn call_cursors<'a>(

@@ -11,7 +11,7 @@ use crate::{
     peer::MemberList as _,
 };
 use corduroy_proto::{
-    Consistency,
+    Consistency, Removal,
     v1::{
         NodeLeaves, NodeStays, ServiceBuild, SourceOffsetRequest, WithoutNode, cluster_event::Event, peer_request,
         peer_response,
@@ -53,15 +53,6 @@ pub enum MemberState {
         /// The other node.
         by: NodeId,
     },
-}
-
-/// The removal of a node, which has begun.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Removal {
-    /// Partitions that have to move before the node has left.
-    pub partitions: u32,
-    /// After [`Log::remove_lost_node`]: what became of each partition without a majority, as a sentence.
-    pub forced: Vec<String>,
 }
 
 impl Log {

@@ -2,7 +2,7 @@
 use super::Log;
 use crate::{
     id::NodeId,
-    telemetry::{Latency, LeaderChange, Metric, Recorder, Timer, catalog::*},
+    telemetry::{Latency, LatencyHistogram, LeaderChange, Metric, Recorder, catalog::*},
     view::{RebuildReason, ViewState},
     wal::Space,
 };
@@ -34,7 +34,7 @@ impl Log {
 
     /// The timer of a histogram with one label. Its durations are among [`Log::latencies`].
     #[doc(hidden)]
-    pub fn timer(&self, metric: &Metric, label: &str) -> Arc<Timer> {
+    pub fn timer(&self, metric: &Metric, label: &str) -> Arc<LatencyHistogram> {
         self.inner.vitals.telemetry.timer(metric, label)
     }
 

@@ -18,7 +18,7 @@ use crate::{
 use bytes::Bytes;
 use corduroy_proto::{Cursor, Retention, Timestamp, v1 as pb};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     ops::Range,
     sync::{
@@ -355,11 +355,10 @@ impl AppliedState {
     }
 
     /// All cursors, sorted by name.
-    pub(crate) fn cursors(&self) -> Vec<(String, Cursor)> {
-        let mut cursors: Vec<_> =
-            self.state().fold.cursors().map(|(name, cursor)| (name.clone(), cursor.clone())).collect();
-        cursors.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        cursors
+    pub(crate) fn cursors(&self) -> BTreeMap<String, Cursor> {
+        // Sorted after the lock is released.
+        let cursors = Vec::from_iter(self.state().fold.cursors().map(|(name, cursor)| (name.clone(), cursor.clone())));
+        BTreeMap::from_iter(cursors)
     }
 
     /// Raft indexes of the batches in this range that were rejected for a reason other than [`Rejection::End`]: that one can be recognized

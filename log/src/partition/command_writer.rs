@@ -116,6 +116,7 @@ impl Partition {
     ///
     /// # Errors
     /// [`LogError::Trimmed`] if the entry is no longer kept; [`LogError::Unavailable`] if it is damaged.
+    #[doc(hidden)]
     pub async fn command_batches(&self, from: u64, max_bytes: u64) -> Result<Vec<(u64, Batch)>, LogError> {
         self.core.command_batches(from, max_bytes).await
     }
@@ -131,6 +132,7 @@ impl Partition {
     }
 
     /// Next offset to read, for every source that has been read.
+    #[doc(hidden)]
     pub fn source_offsets(&self) -> Vec<(PartitionId, Offset)> {
         self.core.applied.source_offsets()
     }

@@ -9,6 +9,7 @@
 use super::{Core, Partition, fold::CursorVerdict};
 use crate::{batch::CursorChange, error::LogError, id::Offset, vitals::Permit};
 use corduroy_proto::{Consistency, Cursor};
+use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
 /// Longest name of a cursor, in bytes.
@@ -99,7 +100,7 @@ impl Partition {
     ///
     /// # Errors
     /// As [`Partition::read`].
-    pub async fn cursors(&self, consistency: Consistency) -> Result<Vec<(String, Cursor)>, LogError> {
+    pub async fn cursors(&self, consistency: Consistency) -> Result<BTreeMap<String, Cursor>, LogError> {
         self.core.await_consistency(consistency).await?;
         Ok(self.core.applied.cursors())
     }

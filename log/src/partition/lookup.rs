@@ -161,6 +161,7 @@ impl Partition {
     ///
     /// # Errors
     /// As [`Partition::offset_at`]; [`LogError::Invalid`] if the node has no such view of the topic.
+    #[doc(hidden)]
     pub async fn read_view<T, F>(&self, view: &str, consistency: Consistency, read: F) -> Result<T, LogError>
     where
         T: Send + 'static,

@@ -1,7 +1,7 @@
 //! Metrics of the log, its recent latencies, and its changes of leader.
 //!
 //! ```text
-//!   queue, sync, majority, apply, round trips ─▶ Timer ─┬─▶ histograms of the crate `metrics`
+//!   queue, sync, majority, apply, round trips ─▶ LatencyHistogram ─┬─▶ histograms of the crate `metrics`
 //!                                                       └─▶ the last minute ─▶ Log::latencies
 //!   changes of leader ─▶ counters, a log line, Log::take_leader_changes
 //!   offsets, terms, disk space ─▶ Log::report_gauges, when the caller asks
@@ -23,7 +23,7 @@ mod timer;
 pub use self::{
     leader_change::{ElectionReason, LeaderChange},
     metric::{Metric, MetricKind, Recorder},
-    timer::{Latency, Timer},
+    timer::{Latency, LatencyHistogram},
 };
 
 pub(crate) use self::appends::AppendMetrics;
@@ -44,12 +44,12 @@ const MAX_LEADER_CHANGES: usize = 4096;
 pub(crate) struct Telemetry {
     pub recorder: Recorder,
     pub appends: AppendMetrics,
-    pub queue: Arc<Timer>,
-    pub sync: Arc<Timer>,
-    pub majority: Arc<Timer>,
-    pub apply: Arc<Timer>,
+    pub queue: Arc<LatencyHistogram>,
+    pub sync: Arc<LatencyHistogram>,
+    pub majority: Arc<LatencyHistogram>,
+    pub apply: Arc<LatencyHistogram>,
     /// All timers, by metric and label.
-    timers: Mutex<BTreeMap<&'static str, BTreeMap<String, Arc<Timer>>>>,
+    timers: Mutex<BTreeMap<&'static str, BTreeMap<String, Arc<LatencyHistogram>>>>,
     leader_changes: Mutex<VecDeque<LeaderChange>>,
 }
 
@@ -73,7 +73,7 @@ impl Telemetry {
         recorder.counter(&LEADERLESS_MILLISECONDS, &[]).increment(0);
         let mut stages = BTreeMap::new();
         let [queue, sync, majority, apply] = ["queue", "sync", "majority", "apply"].map(|stage| {
-            let timer = Arc::new(Timer::new(recorder.histogram(&COMMIT_STAGE_SECONDS, &[stage])));
+            let timer = Arc::new(LatencyHistogram::new(recorder.histogram(&COMMIT_STAGE_SECONDS, &[stage])));
             stages.insert(stage.to_owned(), timer.clone());
             timer
         });
@@ -83,11 +83,11 @@ impl Telemetry {
     }
 
     /// The timer for a histogram with one label. It is created if needed.
-    pub(crate) fn timer(&self, metric: &Metric, label: &str) -> Arc<Timer> {
+    pub(crate) fn timer(&self, metric: &Metric, label: &str) -> Arc<LatencyHistogram> {
         let mut timers = lock(&self.timers);
         let of_metric = timers.entry(metric.name).or_default();
         of_metric.get(label).cloned().unwrap_or_else(|| {
-            let timer = Arc::new(Timer::new(self.recorder.histogram(metric, &[label])));
+            let timer = Arc::new(LatencyHistogram::new(self.recorder.histogram(metric, &[label])));
             of_metric.insert(label.to_owned(), timer.clone());
             timer
         })

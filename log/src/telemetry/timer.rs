@@ -8,7 +8,7 @@ const MAX_MICROS: u64 = 600_000_000;
 /// Number of the latest durations whose median is [`Latency::current`].
 const LATEST: usize = 5;
 
-/// The durations that a [`Timer`] got in the last 30 to 60 seconds. Percentiles are up to 7 % too high.
+/// The durations that a [`LatencyHistogram`] got in the last 30 to 60 seconds. Percentiles are up to 7 % too high.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Latency {
     /// Name of the histogram that has the same durations.
@@ -26,7 +26,7 @@ pub struct Latency {
 }
 
 /// Records durations, in a histogram of the crate `metrics` and for [`Latency`].
-pub struct Timer {
+pub struct LatencyHistogram {
     exported: metrics::Histogram,
     recent: Mutex<Recent>,
 }
@@ -38,17 +38,17 @@ struct Recent {
     latest: VecDeque<u64>,
 }
 
-impl fmt::Debug for Timer {
+impl fmt::Debug for LatencyHistogram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Timer").finish_non_exhaustive()
+        f.debug_struct("LatencyHistogram").finish_non_exhaustive()
     }
 }
 
-impl Timer {
+impl LatencyHistogram {
     pub(super) fn new(exported: metrics::Histogram) -> Self {
         let empty = Histogram::new_with_max(MAX_MICROS, 1).expect("the bounds are valid");
         let recent = Recent { current: empty.clone(), previous: empty, latest: VecDeque::new() };
-        Timer { exported, recent: Mutex::new(recent) }
+        LatencyHistogram { exported, recent: Mutex::new(recent) }
     }
 
     /// Records one duration.
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn current_latency_follows_a_change_and_old_durations_are_forgotten() {
-        let timer = Timer::new(metrics::Histogram::noop());
+        let timer = LatencyHistogram::new(metrics::Histogram::noop());
         let millis = || {
             let Latency { count, p50, p99, current, .. } = timer.latency("", "")?;
             Some((count, [p50, p99, current].map(|time| time.as_millis())))

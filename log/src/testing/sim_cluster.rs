@@ -91,7 +91,7 @@ impl fmt::Debug for SimCluster {
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum SimStartError {
     /// The log did not open.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -154,7 +154,7 @@ impl SimCluster {
 
     /// Starts a node on its existing disk, killing it first if it runs. Returns when its log is open; the node may not
     /// be ready yet: see [`SimCluster::ready`].
-    pub async fn restart(&self, node: NodeId) -> Result<Log, StartError> {
+    pub async fn restart(&self, node: NodeId) -> Result<Log, SimStartError> {
         let sim = self.sim();
         let started = lock(&self.inner.logs).remove(&node).is_some();
         let env = if started || !sim.is_alive(node) { sim.restart(node) } else { sim.env(node) };
@@ -165,7 +165,7 @@ impl SimCluster {
         };
         sim.universe().life(node).set_identity(config.node);
         let opened = sim.spawn_on(node, Log::open(config, env)).await;
-        let log = opened.map_err(|_| StartError::Died)??;
+        let log = opened.map_err(|_| SimStartError::Died)??;
         lock(&self.inner.logs).insert(node, log.clone());
         Ok(log)
     }
@@ -187,7 +187,7 @@ impl SimCluster {
     ///     assert_eq!(cluster.join(2).await.unwrap(), 2);
     /// });
     /// ```
-    pub async fn join(&self, machine: NodeId) -> Result<NodeId, StartError> {
+    pub async fn join(&self, machine: NodeId) -> Result<NodeId, SimStartError> {
         let contacts = self.running().into_iter().filter(|other| *other != machine).map(address).collect();
         self.forget(machine);
         let env = self.sim().restart(machine);
@@ -197,7 +197,7 @@ impl SimCluster {
         let address = nodes.remove(0);
         let request = JoinRequest { dir, cluster, contacts, address, listen, zone, services };
         let joining = self.sim().spawn_on(machine, async move { join(request, &env, |_| {}).await });
-        let node = joining.await.map_err(|_| StartError::Died)??;
+        let node = joining.await.map_err(|_| SimStartError::Died)??;
         let id = node.id;
         lock(&self.inner.joined).insert(machine, node);
         self.restart(machine).await?;

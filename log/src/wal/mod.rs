@@ -338,7 +338,7 @@ impl Wal {
     }
 
     /// Records the duration of each later sync of a batch.
-    pub(crate) fn time_syncs(&self, timer: Arc<crate::telemetry::Timer>) {
+    pub(crate) fn time_syncs(&self, timer: Arc<crate::telemetry::LatencyHistogram>) {
         self.inner.shared.sync_timer.get_or_init(|| timer);
     }
 

@@ -27,7 +27,7 @@ use super::{
 use crate::{
     halt::Halt,
     id::{NodeId, PartitionId},
-    telemetry::Timer,
+    telemetry::LatencyHistogram,
     world::{self, DiskFile, DiskLock, Halter, Instant},
 };
 use std::{
@@ -56,7 +56,7 @@ pub(crate) struct Shared {
     pub hot: HotBudget,
     pub peers: Mutex<BTreeMap<NodeId, PeerIdentity>>,
     pub stats: Mutex<WalStats>,
-    pub sync_timer: OnceLock<Arc<Timer>>,
+    pub sync_timer: OnceLock<Arc<LatencyHistogram>>,
     /// Locked while the manifest is written: by the writer for a new segment, by the cleaner for a gap.
     pub manifest_store: Mutex<ManifestStore>,
     /// The manifest as of the last deletion, for those who must not wait for the disk.

@@ -5,7 +5,7 @@ use crate::{
 };
 use corduroy_runtime::{
     Builder, Node, NodeHandle, StartError,
-    config::{self, ConfigError, ConfigSources, NodeConfig, SettingsReader},
+    config::{self, ConfigError, ConfigSources, LoadedConfig, NodeConfig, SettingsReader},
     console::ConsolePage,
     http::{ProblemKind, Routes},
     program,
@@ -239,7 +239,7 @@ impl App {
     ///
     /// # Errors
     /// As [`NodeConfig::load`].
-    pub fn load(&self, sources: &ConfigSources) -> Result<(NodeConfig, Builder), ConfigError> {
+    pub fn load(&self, sources: &ConfigSources) -> Result<LoadedConfig<Builder>, ConfigError> {
         let of_port = config::keys(|settings| with_kafka_port(Node::builder(), settings));
         let own = config::keys(|settings| self.apply_steps(settings));
         if let Some(key) = own.iter().find(|key| key.starts_with("kafka.") && of_port.contains(key)) {

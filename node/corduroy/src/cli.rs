@@ -6,7 +6,7 @@
 pub use crate::{
     commands::{console_link::link as console_link, up::Signals},
     exit::Failure,
-    http_client::{HttpClient, HttpRequest, HttpResponse, RequestEffect, RequestError, parse_address},
+    http_client::{HttpClient, HttpRequest, HttpResponse, RequestEffect, RequestError},
     output::{Format, Output, table},
     request::{HttpArgs, Request, Requests},
 };

@@ -162,7 +162,7 @@ impl CredentialsArgs {
 }
 
 fn invalid(error: KeyError) -> Failure {
-    Failure::usage(error.to_string())
+    Failure::usage(error)
 }
 
 /// The credentials file that commands in the current directory use by default.

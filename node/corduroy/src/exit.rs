@@ -77,22 +77,22 @@ pub struct Failure {
 
 impl Failure {
     /// A failure with one of the exit codes above.
-    pub fn new(code: i32, message: impl Into<String>) -> Self {
-        Failure { code, message: message.into() }
+    pub fn new(code: i32, message: impl fmt::Display) -> Self {
+        Failure { code, message: message.to_string() }
     }
 
     /// The request was refused or failed ([`FAILED`]).
-    pub fn refused(message: impl Into<String>) -> Self {
+    pub fn refused(message: impl fmt::Display) -> Self {
         Failure::new(FAILED, message)
     }
 
     /// The arguments or the configuration are invalid ([`USAGE`]).
-    pub fn usage(message: impl Into<String>) -> Self {
+    pub fn usage(message: impl fmt::Display) -> Self {
         Failure::new(USAGE, message)
     }
 
     /// A node, or something else that the command needs, could not start ([`START`]).
-    pub fn start(message: impl Into<String>) -> Self {
+    pub fn start(message: impl fmt::Display) -> Self {
         Failure::new(START, message)
     }
 
@@ -166,16 +166,16 @@ impl From<BackupError> for Failure {
         match error {
             BackupError::Source(error) => match error.downcast::<Error>() {
                 Ok(error) => (*error).into(),
-                Err(error) => Failure::refused(error.to_string()),
+                Err(error) => Failure::refused(error),
             },
-            error => Failure::refused(error.to_string()),
+            error => Failure::refused(error),
         }
     }
 }
 
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
-        Failure::usage(error.to_string())
+        Failure::usage(error)
     }
 }
 

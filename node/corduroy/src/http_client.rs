@@ -33,6 +33,8 @@ pub struct HttpResponse {
     pub headers: HeaderMap,
     /// JSON body. Any other body is a string, and an empty one `null`.
     pub body: Value,
+    /// Number of earlier attempts of [`HttpClient::send`].
+    pub retries: u32,
 }
 
 impl HttpResponse {
@@ -60,17 +62,18 @@ impl HttpResponse {
     ///
     /// # Errors
     /// As [`HttpResponse::unexpected`], if the status is 300 or more.
-    pub fn success(self, path: &str) -> Result<Value, String> {
+    pub fn success(self, path: &str) -> Result<Value, RequestError> {
         if self.status < 300 { Ok(self.body) } else { Err(self.unexpected(path)) }
     }
 
     /// The error for a response that a healthy cluster does not give to this path.
-    pub fn unexpected(&self, path: &str) -> String {
-        format!("{path}: {} {}", self.status, self.body)
+    pub fn unexpected(&self, path: &str) -> RequestError {
+        let why = format!("{path}: {} {}", self.status, self.body);
+        RequestError { effect: RequestEffect::Unknown, is_answer: true, why }
     }
 }
 
-/// A request without a final response.
+/// A request without a final response, or with an unexpected one.
 #[derive(Clone, Debug)]
 pub struct RequestError {
     /// Whether the request may have taken effect.
@@ -108,17 +111,13 @@ impl fmt::Display for RequestError {
     }
 }
 
-impl From<RequestError> for String {
-    fn from(error: RequestError) -> Self {
-        error.why
-    }
-}
+impl Error for RequestError {}
 
 /// Checks the address of a node, HOST:PORT. Also accepts a URL such as `http://HOST:PORT/`, as copied from a browser.
 ///
 /// # Errors
 /// A message for the user, if it is not such an address.
-pub fn parse_address(text: &str) -> Result<String, String> {
+pub(crate) fn parse_address(text: &str) -> Result<String, String> {
     let bare = text.trim().trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/');
     match bare.parse::<Authority>() {
         Ok(address) if address.port().is_some() => Ok(bare.to_owned()),
@@ -182,7 +181,7 @@ impl HttpClient {
     /// A client for nodes on this machine, whose HTTP ports have no encryption.
     pub(crate) fn on_loopback(nodes: Vec<String>, credentials: Option<&Credentials>) -> Result<Self, Failure> {
         let Some(credentials) = credentials else { return Ok(HttpClient::new(nodes)) };
-        HttpClient::with_credentials(nodes, credentials, false).map_err(|error| Failure::usage(error.to_string()))
+        HttpClient::with_credentials(nodes, credentials, false).map_err(Failure::usage)
     }
 
     /// Creates a client for these nodes (HOST:PORT).
@@ -277,14 +276,14 @@ impl HttpClient {
             let body = body.to_bytes();
             let text = |_| if body.is_empty() { Value::Null } else { String::from_utf8_lossy(&body).into() };
             let body = serde_json::from_slice(&body).unwrap_or_else(text);
-            Ok(HttpResponse { status: parts.status.as_u16(), headers: parts.headers, body })
+            Ok(HttpResponse { status: parts.status.as_u16(), headers: parts.headers, body, retries: 0 })
         };
         let late = |_| self.error(node, RequestEffect::Unknown, format!("no answer within {time_limit:.0?}"));
         timeout(time_limit, exchange).await.map_err(late)?
     }
 
     /// Sends a request to one node after the other, beginning with number `first`, until one gives a final response.
-    /// Returns the response and the number of retries. All attempts use the same idempotency key.
+    /// All attempts use the same idempotency key.
     ///
     /// An attempt takes at most an equal share of `time_limit` per node, so that one stalled node does not use it up.
     ///
@@ -295,7 +294,7 @@ impl HttpClient {
         first: usize,
         request: &HttpRequest<'_>,
         time_limit: Duration,
-    ) -> Result<(HttpResponse, u32), RequestError> {
+    ) -> Result<HttpResponse, RequestError> {
         let began = Instant::now();
         let round = self.nodes.len() as u32;
         let why = format!("a timeout of {time_limit:?} is too short");
@@ -311,19 +310,21 @@ impl HttpClient {
                 Ok(response) if response.is_for_other_program(request.path) => {
                     without_route += 1;
                     if without_route == round {
-                        return Ok((response, attempt));
+                        return Ok(HttpResponse { retries: attempt, ..response });
                     }
                     continue;
                 }
                 // Only an operator can end that.
-                Ok(response) if response.problem() == "cluster-held" => return Ok((response, attempt)),
+                Ok(response) if response.problem() == "cluster-held" => {
+                    return Ok(HttpResponse { retries: attempt, ..response });
+                }
                 Ok(response) => match effect_to_retry(response.status, error.effect) {
                     Some(effect) => {
                         let status = response.status.to_string();
                         let answer = response.body["detail"].as_str().unwrap_or(&status);
                         RequestError { is_answer: true, ..self.error(node, effect, answer) }
                     }
-                    None => return Ok((response, attempt)),
+                    None => return Ok(HttpResponse { retries: attempt, ..response }),
                 },
                 Err(error) => error,
             };
@@ -347,9 +348,9 @@ impl HttpClient {
         paths: impl Iterator<Item = String>,
         field: &str,
         time_limit: Duration,
-    ) -> Result<i64, String> {
+    ) -> Result<i64, RequestError> {
         let read = stream::iter(paths.enumerate()).map(async |(node, path)| {
-            let (response, _) = self.send(node, &HttpRequest::get(&path), time_limit).await?;
+            let response = self.send(node, &HttpRequest::get(&path), time_limit).await?;
             response.body[field].as_i64().ok_or_else(|| response.unexpected(&path))
         });
         read.buffer_unordered(CONCURRENCY).try_fold(0, async |sum, one| Ok(sum + one)).await
@@ -448,7 +449,7 @@ mod tests {
         for (is_at_most_once, expected) in [(false, Ok(200)), (true, Err(RequestEffect::Unknown))] {
             let request = HttpRequest { is_at_most_once, ..HttpRequest::post("/", "key") };
             let sent = client.send(0, &request, Duration::from_secs(60)).await;
-            assert_eq!(sent.map(|(response, _)| response.status).map_err(|error| error.effect), expected);
+            assert_eq!(sent.map(|response| response.status).map_err(|error| error.effect), expected);
         }
     }
 
@@ -467,7 +468,7 @@ mod tests {
         let client = HttpClient::new(nodes);
         for (path, status) in [("/a", 200), ("/b?x=1", 200), ("/c", 404)] {
             let sent = client.send(0, &HttpRequest::get(path), Duration::from_secs(60)).await;
-            assert_eq!(sent.expect("a final response").0.status, status, "{path}");
+            assert_eq!(sent.expect("a final response").status, status, "{path}");
         }
     }
 

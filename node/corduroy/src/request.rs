@@ -236,7 +236,7 @@ async fn fetch(args: &HttpArgs, client: &HttpClient, request: &Request, path: &s
         ..HttpRequest::default()
     };
     let failure = |error: RequestError| match error.effect {
-        RequestEffect::NotSent => Error::Unreachable(error.into()).into(),
+        RequestEffect::NotSent => Error::Unreachable(error.to_string()).into(),
         RequestEffect::Unknown if request.is_at_most_once => {
             Error::UnknownOutcome(format!("{error}; check whether it has taken effect before you repeat it")).into()
         }
@@ -251,10 +251,10 @@ async fn fetch(args: &HttpArgs, client: &HttpClient, request: &Request, path: &s
     let mut first = 0;
     if request.is_at_most_once {
         let probe = client.send(0, &HttpRequest::get("/livez"), args.timeout).await;
-        first = probe.map_err(|error| Error::Unreachable(error.into()))?.1 as usize;
+        first = probe.map_err(|error| Error::Unreachable(error.to_string()))?.retries as usize;
     }
 
-    let (response, _) = client.send(first, &http_request, args.timeout).await.map_err(failure)?;
+    let response = client.send(first, &http_request, args.timeout).await.map_err(failure)?;
     if response.status >= 400 {
         return Err(refusal(request, &response));
     }
@@ -350,7 +350,7 @@ mod tests {
     fn full_disk_has_the_same_exit_code_as_for_an_append() {
         let body =
             json!({ "type": "/_corduroy/problems/disk-full", "detail": "no space for order/1 on the disk of node 2" });
-        let response = HttpResponse { status: 507, headers: http::HeaderMap::new(), body };
+        let response = HttpResponse { status: 507, headers: http::HeaderMap::new(), body, retries: 0 };
         let failure = refusal(&Request::post("/seats"), &response);
         assert_eq!(failure.code(), exit::FULL);
         assert!(failure.to_string().starts_with("no space for order/1 on the disk of node 2. Free some space"));

@@ -117,7 +117,7 @@ mod tests {
         write!(file, "{NODE}{text}").expect("written");
         let sources = ConfigSources { file: Some(file.path().into()), ..ConfigSources::default() };
         let loaded = NodeConfig::load_with(&sources, |reader| WebhookConfig::read(reader, Vec::new()));
-        Ok(loaded.map_err(|error| error.to_string().replace(&file.path().display().to_string(), "FILE"))?.1)
+        Ok(loaded.map_err(|error| error.to_string().replace(&file.path().display().to_string(), "FILE"))?.own)
     }
 
     #[test]

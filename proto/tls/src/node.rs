@@ -130,6 +130,7 @@ impl NodeTls {
     ///
     /// # Errors
     /// If another node is there, or none of this cluster. The text says what is there, and what to do.
+    #[doc(hidden)]
     pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
@@ -144,6 +145,7 @@ impl NodeTls {
     ///
     /// # Errors
     /// If there is none. The text says what is there, and what to do.
+    #[doc(hidden)]
     pub async fn accept_node<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,

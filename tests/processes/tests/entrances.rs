@@ -165,8 +165,7 @@ async fn observe(node: &TestNode, topic: &str) -> Observation {
         (0..4).filter_map(|number| node.log().partition(topic, number).ok()).filter(|_| topic != "_cluster")
     {
         seen.ends.push(partition.offsets(Consistency::Linearizable).await.unwrap().end);
-        seen.cursors
-            .extend(partition.cursors(Consistency::Stale).await.unwrap().iter().map(|(_, cursor)| cursor.offset));
+        seen.cursors.extend(partition.cursors(Consistency::Stale).await.unwrap().values().map(|cursor| cursor.offset));
         seen.log_bytes += partition.log_bytes();
     }
     seen

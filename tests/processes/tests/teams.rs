@@ -85,7 +85,7 @@ async fn deploy(cluster: &mut Cluster, nodes: &[u64], program: &str) -> Result<(
 async fn status_of(cluster: &Cluster, node: u64, method: &str, path: &str) -> Option<u16> {
     let http = HttpClient::new(vec![cluster.http().swap_remove(node as usize - 1)]);
     let request = HttpRequest { method, path, ..HttpRequest::default() };
-    Some(http.send(0, &request, Duration::from_secs(10)).await.ok()?.0.status)
+    Some(http.send(0, &request, Duration::from_secs(10)).await.ok()?.status)
 }
 
 async fn until_ready(cluster: &Cluster) {

@@ -286,7 +286,7 @@ fn simulation_of_an_update_finds_an_unraised_version() {
     };
     let counts_all = |end: &corduroy_runtime::testing::End<()>| assert_eq!(end.states::<Sums<2>>()["a"]["count"], 6);
     simulate(App::new("new").service(Sums::<2>)).invariant("all are counted", counts_all).seeds(3).run();
-    let report = simulate(App::new("new").service(Sums::<3>)).try_run().unwrap_err();
+    let report = simulate(App::new("new").service(Sums::<3>)).try_run().unwrap_err().to_string();
     assert!(report.contains("INCOMPATIBLE_BUILD") && report.contains("gets the new build"), "{report}");
 }
 
@@ -311,7 +311,7 @@ fn simulation_of_an_update_finds_an_event_without_its_format() {
     let simulation = Simulation::new(App::new("new").service(Signed))
         .updated_from(App::new("old").service(Sums::<1>))
         .workload(|clients| (0..10).for_each(|_| clients.send::<Signed>("a", 1)));
-    let report = simulation.try_run().unwrap_err();
+    let report = simulation.try_run().unwrap_err().to_string();
     assert!(report.contains("cannot read the event"), "{report}");
 }
 

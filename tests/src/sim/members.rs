@@ -13,7 +13,7 @@ use super::{
 };
 use corduroy_log::{
     Halt, Log, LogError, MemberState, NodeId, Partition, PartitionId,
-    testing::{Probe, SimCluster, StartError},
+    testing::{Probe, SimCluster, SimStartError},
     world,
 };
 use std::{sync::Arc, time::Duration};
@@ -88,7 +88,7 @@ async fn join(run: &Arc<Run>, machine: NodeId, delay: Duration) -> bool {
                 run.state().members.insert(machine, node);
                 return true;
             }
-            Ok(Ok(_) | Err(StartError::Died)) => {}
+            Ok(Ok(_) | Err(SimStartError::Died)) => {}
             Ok(Err(error)) => run.sim().trace(format_args!("machine {machine} cannot join yet: {error}")),
             Err(_) => run.cluster.power_cut(machine),
         }

@@ -1,6 +1,6 @@
 //! Restarts and halts nodes for faults, and checks the result.
 use super::{damage, plan::SAFETY, run::Run, tally::Event, violation::Invariant};
-use corduroy_log::{Halt, NodeId, OpenError, testing::StartError};
+use corduroy_log::{Halt, NodeId, OpenError, testing::SimStartError};
 use std::{sync::Arc, time::Duration};
 
 /// Starts a dead node after some time.
@@ -33,11 +33,11 @@ pub(super) async fn start(run: &Arc<Run>, node: NodeId) {
             Ok(_) if run.sim().is_alive(node) => {
                 return run.state().tally.note(Event::DamageOpened, u64::from(damaged.is_some()));
             }
-            Ok(_) | Err(StartError::Died) => {}
-            Err(StartError::Open(OpenError::Halt(Halt::DiskFailed(_)))) if run.state().may_halt.contains(&node) => {}
+            Ok(_) | Err(SimStartError::Died) => {}
+            Err(SimStartError::Open(OpenError::Halt(Halt::DiskFailed(_)))) if run.state().may_halt.contains(&node) => {}
             Err(error) => {
                 return match (error, damaged) {
-                    (StartError::Open(OpenError::Halt(halt)), Some(before)) => {
+                    (SimStartError::Open(OpenError::Halt(halt)), Some(before)) => {
                         damage::check_refusal(run, node, &halt, Some(&before));
                     }
                     (error, _) => run.fail(Invariant::Start, format_args!("node {node} cannot start: {error}")),

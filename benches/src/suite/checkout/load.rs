@@ -67,10 +67,10 @@ async fn check_out(http: HttpClient, order: u64, scheduled: Instant) -> Checkout
     let answered = http.send(order as usize, &HttpRequest::post(&path, &key), TIMEOUT).await;
     let at = Instant::now();
     let (outcome, retries) = match answered {
-        Ok((answer, retries)) if answer.status == 200 => (Ok(true), retries),
-        Ok((answer, retries)) if answer.status == 409 => (Ok(false), retries),
-        Ok((answer, retries)) => (Err(answer.unexpected(&path)), retries),
-        Err(error) => (Err(error.into()), 0),
+        Ok(answer) if answer.status == 200 => (Ok(true), answer.retries),
+        Ok(answer) if answer.status == 409 => (Ok(false), answer.retries),
+        Ok(answer) => (Err(answer.unexpected(&path).to_string()), answer.retries),
+        Err(error) => (Err(error.to_string()), 0),
     };
     CheckoutResult { outcome, order, scheduled, at, retries }
 }

@@ -31,7 +31,7 @@ impl Shop {
             let key = format!("bench-init-{number}");
             let began = Instant::now();
             let answered = shop.http.send(number, &HttpRequest::post(path, &key), TIMEOUT).await;
-            answered.map_err(Failure::refused)?.0.success(path).map_err(Failure::refused)?;
+            answered.map_err(Failure::refused)?.success(path).map_err(Failure::refused)?;
             eprintln!("{path} took {:.1?}", began.elapsed());
         }
         Ok(shop)

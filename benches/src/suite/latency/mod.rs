@@ -168,7 +168,7 @@ fn leader_of(log: &Log, topic: &str) -> Result<u64, Failure> {
 }
 
 fn failed(error: LogError) -> Failure {
-    Failure::refused(error.to_string())
+    Failure::refused(error)
 }
 
 /// Measures each transport for `time`, in turns.

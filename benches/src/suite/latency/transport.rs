@@ -22,7 +22,7 @@ impl Transport {
         match self {
             Transport::InProcess(partition) => {
                 let appended = partition.append(vec![NewRecord::new(value)]).await;
-                appended.map(drop).map_err(|error| Failure::refused(error.to_string()))
+                appended.map(drop).map_err(Failure::refused)
             }
             Transport::Grpc { client, topic } => client
                 .append(topic, Some(PARTITION), vec![NewRecord::new(value)])

@@ -77,7 +77,7 @@ impl Subscriber {
         transport: Transport,
         address: &str,
     ) -> Result<Self, Failure> {
-        let failed = |error: corduroy_log::LogError| Failure::refused(error.to_string());
+        let failed = |error: corduroy_log::LogError| Failure::refused(error);
         let connection = match transport {
             Transport::InProcess => {
                 Connection::InProcess(log.partition(&target.topic, target.partition).map_err(failed)?)
@@ -105,7 +105,7 @@ impl Subscriber {
         let mut pages = partition.subscribe(next, PAGE);
         while next < range.end && Instant::now() < end {
             let page = pages.next().await.ok_or_else(|| Failure::refused("a subscription has ended"))?;
-            for record in page.map_err(|error| Failure::refused(error.to_string()))? {
+            for record in page.map_err(Failure::refused)? {
                 next = self.check_next(next, record.offset, &record.value)?;
             }
         }

@@ -1,7 +1,7 @@
 //! The tasks of a member: heartbeats, a reader for each partition, and commits.
 //!
 //! **Invariant**: a revoked partition is released only when the caller has finished its records, and their commit has ended.
-use super::GroupBuilder;
+use super::{GroupBuilder, TopicPartition};
 use crate::{
     Error, Records,
     client::ATTEMPT_TIMEOUT,
@@ -289,11 +289,14 @@ impl Membership {
         self.state.send_modify(|state| state.held.clear());
     }
 
-    pub(super) fn partitions(&self) -> Vec<(String, u32)> {
+    pub(super) fn partitions(&self) -> Vec<TopicPartition> {
         let state = self.state.borrow();
         let read = state.held.values().filter(|held| held.reader.is_some());
         let mut partitions =
-            Vec::from_iter(read.map(|held| (held.assignment.topic.clone(), held.assignment.partition)));
+            Vec::from_iter(read.map(|held| TopicPartition {
+                topic: held.assignment.topic.clone(),
+                partition: held.assignment.partition,
+            }));
         partitions.sort();
         partitions
     }

@@ -23,7 +23,7 @@ async fn append_is_sent_only_to_the_leader() {
 async fn cursors_of_all_responses_are_listed() {
     let [node] = cluster([vec![]]);
     let cursors = client(&[&node]).await.cursors("orders", 0, &ReadOptions::default()).await.expect("the node answers");
-    assert_eq!(cursors.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["a", "b", "c"]);
+    assert_eq!(cursors.keys().collect::<Vec<_>>(), ["a", "b", "c"]);
 }
 
 #[tokio::test]

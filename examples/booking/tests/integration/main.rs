@@ -61,7 +61,7 @@ fn customers_pay_for_their_seats() {
 /// `cargo test --workspace --test integration missing_refund -- --nocapture` prints the report.
 #[test]
 fn missing_refund_is_found_and_shrunk() {
-    let report = simulation(Seats { refunds: false }).try_run().unwrap_err();
+    let report = simulation(Seats { refunds: false }).try_run().unwrap_err().to_string();
     println!("{report}");
     for part in
         ["1 paid, 0 sold", "1 action and", "all nodes lose their power", "-> Released", "repeat: CORDUROY_SIM_SEED="]

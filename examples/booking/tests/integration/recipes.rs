@@ -93,7 +93,7 @@ async fn single_node_serves_routes() -> Result<(), Box<dyn std::error::Error>> {
     let ask = async |method, path, cents: serde_json::Value| {
         let body = (method == "POST").then(|| json!({ "SetPrice": { "cents": cents } }).to_string().into());
         let request = HttpRequest { method, path, body, ..HttpRequest::default() };
-        http.send(0, &request, Duration::from_mins(1)).await.unwrap().0
+        http.send(0, &request, Duration::from_mins(1)).await.unwrap()
     };
     assert_eq!(ask("POST", "/shows/opera", json!(90)).await.body, 90);
     assert_eq!(ask("POST", "/shows/film", json!(9)).await.body, 9);

@@ -159,7 +159,7 @@ impl Cluster {
         let key = ClusterKey::generate(self.id.into_bytes());
         for node in &mut self.nodes {
             let file = self.dir.path().join(format!("node-{}.key", node.id));
-            key.create(&file).map_err(|error| Failure::start(error.to_string()))?;
+            key.create(&file).map_err(Failure::start)?;
             node.cluster_key = Some(file);
         }
 

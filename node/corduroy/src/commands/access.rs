@@ -180,7 +180,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
 }
 
 fn print_kafka_settings(file: &Path, library: &str) -> Result<(), Failure> {
-    let Credentials { name, token, .. } = Credentials::load(file).map_err(|error| Failure::usage(error.to_string()))?;
+    let Credentials { name, token, .. } = Credentials::load(file).map_err(Failure::usage)?;
     let file = std::path::absolute(file).unwrap_or_else(|_| file.into());
     let file = file.display();
     let token = token.as_str();

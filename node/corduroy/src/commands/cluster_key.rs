@@ -118,7 +118,7 @@ fn load(file: &Path) -> Result<ClusterKey, Failure> {
 }
 
 fn invalid(error: KeyError) -> Failure {
-    Failure::usage(error.to_string())
+    Failure::usage(error)
 }
 
 /// Prints what is public of a key. `text`: the line for people.

@@ -52,10 +52,9 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
 pub async fn link(client: &HttpClient) -> Result<String, Failure> {
     let (method, path) = if client.has_credentials() { ("POST", CODES) } else { ("GET", "/livez") };
     let request = HttpRequest { method, path, ..HttpRequest::default() };
-    let (response, retries) =
-        client.send(0, &request, TIMEOUT).await.map_err(|error| Error::Unreachable(error.into()))?;
+    let response = client.send(0, &request, TIMEOUT).await.map_err(|error| Error::Unreachable(error.to_string()))?;
     // A code is only valid at the node that created it.
-    let node = client.url(retries as usize);
+    let node = client.url(response.retries as usize);
     match response.body["code"].as_str() {
         Some(code) => Ok(format!("{node}/_corduroy/sign-in#{code}")),
         None if client.has_credentials() => Err(request::refusal(&Request::post(CODES), &response)),

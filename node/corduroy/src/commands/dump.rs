@@ -49,13 +49,13 @@ pub(super) fn run(args: &Args, app: &App, format: Option<Format>) -> Result<(), 
     let found = dump(&Env::real().disk, &args.data, topic, partition, upto);
     let mut found = found.map_err(|error| match error {
         DumpError::Open(error) => Failure::from(error),
-        error => Failure::refused(error.to_string()),
+        error => Failure::refused(error),
     })?;
     let left_out = found.uncommitted_entries();
     let mut out = Output::new().exit_when_closed();
     let format = format.unwrap_or(Format::Json);
     for record in &mut found {
-        let record = record.map_err(|error| Failure::refused(error.to_string()))?;
+        let record = record.map_err(Failure::refused)?;
         records::write(&mut out, format, &decoder, partition, &record)?;
     }
     out.flush()?;

@@ -5,7 +5,7 @@ use crate::exit;
 use crate::{App, cli::block_on, exit::Failure};
 use corduroy_log::{Halt, OnHalt};
 use corduroy_runtime::{
-    config::{ConfigSources, Flags, LogFile, NodeEntry},
+    config::{ConfigSources, Flags, LoadedConfig, LogFile, NodeEntry},
     os, signals,
     telemetry::{LogFormat, limit_output, logs},
 };
@@ -132,7 +132,7 @@ pub(super) fn run(args: Args, app: &App) -> Result<(), Failure> {
         sources.environment.retain(|(name, _)| name != KAFKA_VARIABLE);
         sources.environment.push((KAFKA_VARIABLE.into(), address.clone()));
     }
-    let (mut config, node) = app.load(&ConfigSources { flags: flags(args), ..sources })?;
+    let LoadedConfig { node: mut config, own: node } = app.load(&ConfigSources { flags: flags(args), ..sources })?;
     logs::init(log_format, &log_level, config.log_file.as_ref())?;
     os::raise_file_limit().map_err(Failure::start)?;
 

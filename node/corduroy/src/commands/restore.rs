@@ -88,7 +88,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         }
     };
     let cluster = ClusterId(match &args.cluster_key {
-        Some(file) => ClusterKey::load(file).map_err(|error| Failure::usage(error.to_string()))?.cluster(),
+        Some(file) => ClusterKey::load(file).map_err(Failure::usage)?.cluster(),
         None => Uuid::now_v7().into_bytes(),
     });
     let (dir, without) = (args.data.clone(), args.without.clone());

@@ -35,13 +35,22 @@ impl ConfigSources {
     }
 }
 
+/// The result of [`NodeConfig::load_with`].
+#[derive(Debug)]
+pub struct LoadedConfig<A> {
+    /// The settings of the node.
+    pub node: NodeConfig,
+    /// Those of the program.
+    pub own: A,
+}
+
 impl NodeConfig {
     /// Reads, merges and validates the configuration.
     ///
     /// # Errors
     /// The first problem, in one sentence with the key, the value and its source.
     pub fn load(sources: &ConfigSources) -> Result<Self, ConfigError> {
-        Ok(NodeConfig::load_with(sources, |_| ())?.0)
+        Ok(NodeConfig::load_with(sources, |_| ())?.node)
     }
 
     /// As [`NodeConfig::load`]. `read_own` reads the settings of a program from the same sources. It must read each of
@@ -52,7 +61,7 @@ impl NodeConfig {
     pub fn load_with<A>(
         sources: &ConfigSources,
         read_own: impl Fn(&mut SettingsReader) -> A,
-    ) -> Result<(Self, A), ConfigError> {
+    ) -> Result<LoadedConfig<A>, ConfigError> {
         let of_node = keys(|_| ());
         let keys = keys(&read_own);
         if let Some(key) = keys[of_node.len()..].iter().find(|key| is_taken(key, &of_node)) {
@@ -80,7 +89,7 @@ impl NodeConfig {
         let own = read_own(&mut reader);
         match reader.errors.into_iter().next() {
             Some(first) => Err(first),
-            None => Ok((node?, own)),
+            None => Ok(LoadedConfig { node: node?, own }),
         }
     }
 }

@@ -36,7 +36,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 pub(crate) use self::validate::{reachable_address, split_address};
 pub use self::{
     flags::{Flags, NodeEntry},
-    load::{ConfigSources, keys, reference},
+    load::{ConfigSources, LoadedConfig, keys, reference},
     reader::SettingsReader,
     validate::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, PEER_PORT},
 };

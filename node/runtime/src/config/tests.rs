@@ -219,7 +219,7 @@ fn secrets_are_read_only_from_a_private_file() {
     file.write_all(b"[webhook]\nsecrets = \"a=1, b=2\"\n").expect("written");
     let mut sources = ConfigSources { file: Some(file.path().to_owned()), flags: flags(), ..ConfigSources::default() };
     let load = |sources: &ConfigSources| {
-        NodeConfig::load_with(sources, |reader| reader.secrets("webhook.secrets")).map(|(_, secrets)| secrets)
+        NodeConfig::load_with(sources, |reader| reader.secrets("webhook.secrets")).map(|loaded| loaded.own)
     };
     assert_eq!(load(&sources), Ok(vec!["a=1".into(), "b=2".into()]));
     sources.environment = vec![("CORDUROY_WEBHOOK_SECRETS".into(), "a=1".into())];

@@ -193,9 +193,9 @@ impl Builder {
         self
     }
 
-    /// Sets what the methods of added gRPC services need, by service and method, such as `Seats/Hold`.
-    pub fn grpc_access(mut self, methods: Vec<(&'static str, MethodAccess)>) -> Self {
-        self.grpc.methods.extend(methods);
+    /// Sets what a method of an added gRPC service needs. `method` names both, such as `Seats/Hold`.
+    pub fn grpc_access(mut self, method: &'static str, access: MethodAccess) -> Self {
+        self.grpc.methods.push((method, access));
         self
     }
 

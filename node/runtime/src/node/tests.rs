@@ -422,7 +422,7 @@ fn each_service_that_listens_has_a_setting_for_the_age_of_events() {
         ["subscription.reader.max_age"]
     );
     let settings = Settings::new().with("subscription.reader.max_age", "1day");
-    let (_, builder) = NodeConfig::load_with(&settings.sources(), read).expect("valid");
+    let builder = NodeConfig::load_with(&settings.sources(), read).expect("valid").own;
     assert_eq!(builder.services.max_ages, [("reader", DAY)].into());
 }
 

@@ -8,6 +8,37 @@ use corduroy_log::Timestamp;
 use corduroy_proto::runtime as pb;
 use std::time::Duration;
 
+/// Why an input has become a dead letter. Operators see it as the `reason`, and can filter by it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeadLetterKind {
+    /// A rule has refused an event or a timer, for which no client waits.
+    Refused,
+    /// The input is incomplete or contradictory.
+    Invalid,
+    /// A rule has panicked, or cannot process the input, now or later.
+    Fault,
+    /// The input was retried too often.
+    Exhausted,
+    /// The input was too old when its turn came.
+    Expired,
+    /// A call to the outside has failed for good.
+    Undeliverable,
+}
+
+impl DeadLetterKind {
+    /// The name in the log and in the API, such as `expired`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Refused => "refused",
+            Self::Invalid => "invalid",
+            Self::Fault => "fault",
+            Self::Exhausted => "exhausted",
+            Self::Expired => "expired",
+            Self::Undeliverable => "undeliverable",
+        }
+    }
+}
+
 /// A new dead letter for [`Decide::add_dead_letter`].
 #[derive(Clone, Debug)]
 pub struct NewDeadLetter<'a, S: Service> {
@@ -17,8 +48,8 @@ pub struct NewDeadLetter<'a, S: Service> {
     pub command: &'a S::Command,
     /// The event that the dead letter is about.
     pub source: Option<EventPosition<'a>>,
-    /// Kind of the dead letter, such as `undeliverable` or `expired`.
-    pub reason: &'static str,
+    /// Why the work was given up.
+    pub kind: DeadLetterKind,
     /// What went wrong, for people.
     pub error: String,
     /// Number of failed attempts before the last one, without redrives.
@@ -69,8 +100,7 @@ impl Reply {
 /// Why an input becomes a dead letter.
 #[derive(Debug)]
 pub(crate) struct Fault {
-    /// Kind of the dead letter: `refused`, `fault`, `invalid` or `exhausted`.
-    pub reason: &'static str,
+    pub kind: DeadLetterKind,
     /// Explanation for people.
     pub why: String,
 }
@@ -78,7 +108,7 @@ pub(crate) struct Fault {
 impl Fault {
     /// Creates a fault of kind `fault`: a defect of the input or of the service.
     pub fn new(why: String) -> Self {
-        Fault { reason: "fault", why }
+        Fault { kind: DeadLetterKind::Fault, why }
     }
 }
 
@@ -102,7 +132,7 @@ pub(crate) struct Outcome {
 /// Collects the results of a decision: events, replies, timers and effects.
 ///
 /// They apply together, after `decide` has returned `Ok`. None of them applies if `decide` refuses, or calls
-/// [`Decide::ignore`], [`Decide::retry`], [`Decide::fault`], [`Decide::invalid`] or [`Decide::exhaust`].
+/// [`Decide::ignore`], [`Decide::retry`] or [`Decide::fault`].
 pub struct Decide<'a, S: Service> {
     pub(crate) place: &'a Place,
     pub(crate) now: Timestamp,
@@ -322,18 +352,6 @@ impl<'a, S: Service> Decide<'a, S> {
         self.outcome.retry = Some(after);
     }
 
-    /// Discards this decision and stores the input as a dead letter of kind `exhausted`, because it was retried often
-    /// enough.
-    pub fn exhaust(&mut self, why: impl Into<String>) {
-        self.outcome.fault = Some(Fault { reason: "exhausted", why: why.into() });
-    }
-
-    /// Discards this decision and stores the input as a dead letter of kind `invalid`, because the input is incomplete
-    /// or contradictory.
-    pub fn invalid(&mut self, why: impl Into<String>) {
-        self.outcome.fault = Some(Fault { reason: "invalid", why: why.into() });
-    }
-
     /// Adds a dead letter, besides the other results of this decision: work that the rules have given up.
     /// Its command is executed only when the dead letter is redriven.
     #[track_caller]
@@ -349,7 +367,7 @@ impl<'a, S: Service> Decide<'a, S> {
         self.outcome.dead_letters.push(pb::DeadLetter {
             id: 0,
             input: Some(input),
-            reason: letter.reason.into(),
+            reason: letter.kind.name().into(),
             error: letter.error,
             redriven: letter.redriven,
             first: self.now.0,
@@ -361,7 +379,12 @@ impl<'a, S: Service> Decide<'a, S> {
     /// Discards this decision and stores the input as a dead letter of kind `fault`, because the service cannot process
     /// it, now or later.
     pub fn fault(&mut self, why: impl Into<String>) {
-        self.outcome.fault = Some(Fault::new(why.into()));
+        self.fault_as(DeadLetterKind::Fault, why);
+    }
+
+    /// As [`Decide::fault`], with a kind that tells operators more.
+    pub fn fault_as(&mut self, kind: DeadLetterKind, why: impl Into<String>) {
+        self.outcome.fault = Some(Fault { kind, why: why.into() });
     }
 }
 

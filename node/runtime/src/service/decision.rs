@@ -1,6 +1,7 @@
 //! Calls [`Service::decide`], and contains its panics.
 use super::{
-    CodecError, CommandId, Decide, Fault, Head, Input, Outcome, Place, Refusal, Service, encoded, state::State,
+    CodecError, CommandId, DeadLetterKind, Decide, Fault, Head, Input, Outcome, Place, Refusal, Service, encoded,
+    state::State,
 };
 use corduroy_log::{NewRecord, Timestamp, world::panic_message};
 use std::{
@@ -86,7 +87,7 @@ fn judge(
     let fault = match result {
         Ok(Err(refusal)) => {
             let is_dead_letter = !has_client && !outcome.ignored;
-            let fault = is_dead_letter.then(|| Fault { reason: "refused", why: refusal.to_string() });
+            let fault = is_dead_letter.then(|| Fault { kind: DeadLetterKind::Refused, why: refusal.to_string() });
             *outcome = Outcome { fault, ignored: outcome.ignored, ..Outcome::default() };
             return Some(refusal);
         }

@@ -59,7 +59,7 @@ pub(crate) mod state;
 
 pub use self::{
     aggregate::Aggregate,
-    decide::{CommandId, Decide, NewDeadLetter, Timer},
+    decide::{CommandId, DeadLetterKind, Decide, NewDeadLetter, Timer},
     effect::{Effect, EffectError, EffectResult, Job},
     index::{IndexKey, IndexQuery, IndexValue},
     json::{Content, Decoder},
@@ -269,8 +269,8 @@ impl<'a, S: Service> Head<'a, S> {
 
     /// The aggregates whose keys start with `prefix`, ordered by key. Leaves out aggregates that exist only as part of
     /// a range ([`Service::seeded`]).
-    pub fn scan(&self, prefix: &str) -> impl Iterator<Item = (String, S::State)> {
-        self.state.scan::<S>(prefix)
+    pub fn scan(&self, prefix: &str) -> impl Iterator<Item = Row<S::State>> {
+        self.state.scan::<S>(prefix).map(|(key, state)| Row { key, state })
     }
 }
 

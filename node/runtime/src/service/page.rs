@@ -15,7 +15,7 @@ pub struct Page<T> {
     pub next: Option<String>,
 }
 
-/// An aggregate in a [`Page`].
+/// An aggregate in a list, such as a [`Page`].
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Row<T> {
     /// The key of the aggregate.

@@ -20,15 +20,17 @@
 pub mod driver;
 #[doc(hidden)]
 pub mod faults;
+#[doc(hidden)]
 pub mod fuzz;
 mod rules;
 mod sim;
 mod simulation;
 
+#[doc(hidden)]
 pub use crate::engine::replica::commands::PastCommand;
 pub use rules::{Rules, Then};
 pub use sim::{ServiceSim, SimServices};
-pub use simulation::{End, Simulation, Workload};
+pub use simulation::{End, Simulation, SimulationError, Workload};
 
 use crate::{
     Builder, Node, StartError,
@@ -41,10 +43,18 @@ use corduroy_log::{
 use std::{collections::BTreeMap, error::Error, fmt, io, time::Duration};
 use tempfile::TempDir;
 
-/// The commands that a partition remembers, by idempotency key.
-pub type StoredCommands = BTreeMap<crate::service::CommandId, PastCommand>;
+/// An event or a command, with the key of its aggregate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Keyed<T> {
+    /// The key of the aggregate.
+    pub key: String,
+    /// The event or the command.
+    pub value: T,
+}
 
-pub(crate) type SimRegistry = crate::Registry;
+/// The commands that a partition remembers, by idempotency key.
+#[doc(hidden)]
+pub type StoredCommands = BTreeMap<crate::service::CommandId, PastCommand>;
 
 /// Time limit until all nodes are ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,15 +1,19 @@
 //! Unit tests for the rules of a service, in the style of *given, when, then*.
+use super::Keyed;
 use crate::{
     engine::leader::executor::retry_timer,
     service::{
-        CommandId, Contract, Decision, DecisionContext, Effect, EventPosition, Head, Input, Origin, Place, Refusal,
-        Reply, Service, Sources, Storable, Unreadable, call_decide, check_unchanged, checked, next_occurrence,
-        partition_of, set_schedules, state::State, text_key,
+        CommandId, Contract, DeadLetterKind, Decision, DecisionContext, Effect, EventPosition, Head, Input, Origin,
+        Place, Refusal, Reply, Service, Sources, Storable, Unreadable, call_decide, check_unchanged, checked,
+        next_occurrence, partition_of, set_schedules, state::State, text_key,
     },
 };
 use corduroy_log::{NewRecord, Timestamp};
-use corduroy_proto::runtime::{self as pb, step::Cause};
-use std::{fmt, time::Duration};
+use corduroy_proto::{
+    PartitionOffset,
+    runtime::{self as pb, step::Cause},
+};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 /// One partition of a service, without a log and without other nodes. A decision applies immediately. The module
 /// [`service`](crate::service) has an example.
@@ -37,7 +41,7 @@ pub struct Then<S: Service> {
     positions: Vec<pb::Position>,
     deferred: bool,
     ignored: bool,
-    fault: Option<(&'static str, String)>,
+    fault: Option<(DeadLetterKind, String)>,
     retry: Option<Duration>,
     dead_letters: Vec<pb::DeadLetter>,
 }
@@ -190,7 +194,7 @@ impl<S: Service> Rules<S> {
     }
 
     /// All aggregates that have events of their own.
-    pub fn states(&self) -> Vec<(String, S::State)> {
+    pub fn states(&self) -> BTreeMap<String, S::State> {
         self.state.scan::<S>("").collect()
     }
 
@@ -286,7 +290,7 @@ impl<S: Service> Rules<S> {
             positions: outcome.positions,
             deferred: outcome.deferred,
             ignored: outcome.ignored,
-            fault: outcome.fault.map(|fault| (fault.reason, fault.why)),
+            fault: outcome.fault.map(|fault| (fault.kind, fault.why)),
             retry: outcome.retry,
             dead_letters,
         }
@@ -313,12 +317,12 @@ impl<S: Service> Then<S> {
 
     /// The emitted events, in order.
     pub fn events(&self) -> Vec<S::Event> {
-        self.keyed_events().into_iter().map(|(_, event)| event).collect()
+        self.events.iter().map(|(_, event)| event.clone()).collect()
     }
 
     /// The emitted events, with the keys of their aggregates.
-    pub fn keyed_events(&self) -> Vec<(String, S::Event)> {
-        self.events.clone()
+    pub fn keyed_events(&self) -> Vec<Keyed<S::Event>> {
+        self.events.iter().cloned().map(|(key, value)| Keyed { key, value }).collect()
     }
 
     /// The reply to the command. `None`: there is none, or the command was refused.
@@ -337,7 +341,7 @@ impl<S: Service> Then<S> {
     }
 
     /// The positions that were added to each reply and refusal. See [`Decide::add_position`](crate::service::Decide::add_position).
-    pub fn positions(&self) -> &[pb::Position] {
+    pub fn positions(&self) -> &[PartitionOffset] {
         &self.positions
     }
 
@@ -356,9 +360,9 @@ impl<S: Service> Then<S> {
         self.fault.as_ref().map(|(_, why)| why.as_str())
     }
 
-    /// The kind of the dead letter: `refused`, `fault`, `invalid` or `exhausted`.
-    pub fn fault_reason(&self) -> Option<&'static str> {
-        self.fault.as_ref().map(|(reason, _)| *reason)
+    /// The kind of that dead letter.
+    pub fn fault_kind(&self) -> Option<DeadLetterKind> {
+        self.fault.as_ref().map(|(kind, _)| *kind)
     }
 
     /// The kinds of the dead letters that were added with [`Decide::add_dead_letter`](crate::service::Decide::add_dead_letter).

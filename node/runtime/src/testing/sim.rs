@@ -13,7 +13,7 @@ use crate::{
 use corduroy_log::{
     Config, Consistency, Log, LogError, NodeId,
     backup::RestoreSource,
-    testing::{Sim as World, SimCluster, StartError},
+    testing::{Sim as World, SimCluster, SimStartError},
     world::TaskError,
 };
 use std::{
@@ -233,7 +233,7 @@ impl SimServices {
     ///
     /// # Errors
     /// The node cannot join, or it dies. It may try again.
-    pub async fn join(&self, machine: NodeId) -> Result<NodeId, StartError> {
+    pub async fn join(&self, machine: NodeId) -> Result<NodeId, SimStartError> {
         let id = self.cluster.join(machine).await?;
         if let Some(log) = self.cluster.log(machine) {
             self.start_services(machine, log).await;
@@ -439,6 +439,7 @@ impl SimServices {
     }
 
     /// The commands that each partition on a node remembers, to recognize repetitions.
+    #[doc(hidden)]
     pub fn stored_commands(&self, node: NodeId) -> BTreeMap<PartitionKey, super::StoredCommands> {
         let Some(registry) = self.registry(node) else { return BTreeMap::new() };
         let of = |host: &Arc<ServiceHost>| {

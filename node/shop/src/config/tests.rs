@@ -25,14 +25,15 @@ fn flags() -> Flags {
 }
 
 fn load(flags: Flags) -> Result<ShopConfig, ConfigError> {
-    NodeConfig::load_with(&ConfigSources { flags, ..ConfigSources::default() }, ShopConfig::read).map(|(_, shop)| shop)
+    NodeConfig::load_with(&ConfigSources { flags, ..ConfigSources::default() }, ShopConfig::read)
+        .map(|loaded| loaded.own)
 }
 
 fn load_environment(variables: &[(&str, &str)]) -> ShopConfig {
     let environment = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     NodeConfig::load_with(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() }, ShopConfig::read)
         .expect("valid")
-        .1
+        .own
 }
 
 /// Loads a configuration file with this content. In errors, `FILE` stands for its path.
@@ -45,7 +46,7 @@ fn load_file(text: &str, flags: Flags) -> Result<ShopConfig, String> {
         &ConfigSources { file: Some(path.clone()), flags, ..ConfigSources::default() },
         ShopConfig::read,
     )
-    .map(|(_, shop)| shop)
+    .map(|loaded| loaded.own)
     .map_err(refusal)
 }
 

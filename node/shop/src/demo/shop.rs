@@ -62,32 +62,32 @@ impl Shop {
         method: &'static str,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<HttpResponse, String> {
+    ) -> Result<HttpResponse, Failure> {
         let key = uuid::Uuid::now_v7().to_string();
         let key = (method != "GET").then_some(&*key);
         let body = body.map(|body| body.to_string().into());
         let request = HttpRequest { method, path, key, body, ..HttpRequest::default() };
-        Ok(self.http.send(node, &request, REQUEST_TIMEOUT).await?.0)
+        self.http.send(node, &request, REQUEST_TIMEOUT).await.map_err(Failure::refused)
     }
 
     /// Like [`Shop::request`], for requests that must succeed. Returns the body.
-    pub(super) async fn request_ok(&self, node: usize, method: &'static str, path: &str) -> Result<Value, String> {
-        self.request(node, method, path, None).await?.success(path)
+    pub(super) async fn request_ok(&self, node: usize, method: &'static str, path: &str) -> Result<Value, Failure> {
+        self.request(node, method, path, None).await?.success(path).map_err(Failure::refused)
     }
 
     /// Creates something, and returns its id from the field `id` of the response.
-    async fn create(&self, node: usize, path: &str, id: &str) -> Result<String, String> {
+    async fn create(&self, node: usize, path: &str, id: &str) -> Result<String, Failure> {
         let created = self.request_ok(node, "POST", path).await?;
-        created[id].as_str().map(str::to_owned).ok_or_else(|| format!("{path}: no {id} in {created}"))
+        created[id].as_str().map(str::to_owned).ok_or_else(|| Failure::refused(format!("{path}: no {id} in {created}")))
     }
 
-    pub(super) async fn add_credit(&self, user: &str, stats: &Stats) -> Result<(), String> {
+    pub(super) async fn add_credit(&self, user: &str, stats: &Stats) -> Result<(), Failure> {
         self.request_ok(0, "POST", &format!("/payment/add_funds/{user}/{CREDIT}")).await?;
         stats.record_added(Amounts { money: CREDIT, pieces: 0 });
         Ok(())
     }
 
-    pub(super) async fn add_pieces(&self, item: &Item, stats: &Stats) -> Result<(), String> {
+    pub(super) async fn add_pieces(&self, item: &Item, stats: &Stats) -> Result<(), Failure> {
         self.request_ok(0, "POST", &format!("/stock/add/{}/{}", item.id, item.restock)).await?;
         stats.record_added(Amounts { money: 0, pieces: item.restock });
         Ok(())

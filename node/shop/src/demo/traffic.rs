@@ -26,7 +26,7 @@ const PAUSE: std::ops::Range<u64> = 50..250;
 
 /// All simulated customers, each of which is a task.
 pub(super) struct Customers {
-    tasks: JoinSet<Result<(), String>>,
+    tasks: JoinSet<Result<(), Failure>>,
     /// Tells the customers to stop after their current visit.
     stopping: Arc<AtomicBool>,
 }
@@ -69,7 +69,7 @@ impl Customers {
     }
 }
 
-fn outcome(ended: Result<Result<(), String>, JoinError>) -> Result<(), Failure> {
+fn outcome(ended: Result<Result<(), Failure>, JoinError>) -> Result<(), Failure> {
     let ended = ended.map_err(|error| Failure::refused(format!("a customer failed: {error}")))?;
     ended.map_err(|why| Failure::refused(format!("a customer got an unexpected response: {why}")))
 }
@@ -85,7 +85,7 @@ struct Customer {
 }
 
 impl Customer {
-    async fn visit(&mut self) -> Result<(), String> {
+    async fn visit(&mut self) -> Result<(), Failure> {
         if let Some(order) = self.delivered.take() {
             self.redeem(&order).await?;
         }
@@ -95,7 +95,9 @@ impl Customer {
             self.request_ok("GET", &format!("/stock/find/{}", some_item().id)).await?;
         }
         let created = self.request_ok("POST", &format!("/orders/create/{}", self.user)).await?;
-        let order = created["order_id"].as_str().ok_or_else(|| format!("an order without an id: {created}"))?;
+        let order = created["order_id"]
+            .as_str()
+            .ok_or_else(|| Failure::refused(format!("an order without an id: {created}")))?;
         self.stats.record_response(order);
         for _ in 0..random_range(1..4) {
             let path = format!("/orders/addItem/{order}/{}/{}", some_item().id, random_range(1..3));
@@ -111,7 +113,7 @@ impl Customer {
     }
 
     /// Checks out an order. Returns whether it is paid now.
-    async fn check_out(&mut self, order: &str) -> Result<bool, String> {
+    async fn check_out(&mut self, order: &str) -> Result<bool, Failure> {
         let path = format!("/orders/checkout/{order}");
         let began = Instant::now();
         let response = self.request("POST", &path, None).await?;
@@ -125,32 +127,34 @@ impl Customer {
             (409, "out-of-credit") => self.shop.add_credit(&self.user, &self.stats).await?,
             (409, "out-of-stock") => {
                 let short = self.shop.items.iter().find(|item| response.body["itemId"] == item.id.as_str());
-                self.shop.add_pieces(short.ok_or_else(|| response.unexpected(&path))?, &self.stats).await?;
+                self.shop
+                    .add_pieces(short.ok_or_else(|| Failure::refused(response.unexpected(&path)))?, &self.stats)
+                    .await?;
             }
             // A service did not answer in time, and the checkout was rolled back.
             (409, "checkout-timeout") => {}
-            _ => return Err(response.unexpected(&path)),
+            _ => return Err(Failure::refused(response.unexpected(&path))),
         }
         self.stats.record_refused(problem, began.elapsed());
         Ok(false)
     }
 
     /// Redeems the vouchers that an order has earned.
-    async fn redeem(&mut self, order: &str) -> Result<(), String> {
+    async fn redeem(&mut self, order: &str) -> Result<(), Failure> {
         let found = self.request_ok("GET", &format!("/orders/detail/{order}")).await?;
         let codes = found["vouchers"].as_array().into_iter().flatten().filter_map(|voucher| voucher["code"].as_str());
         for code in codes {
             let path = format!("/vouchers/{code}/redeem");
             let body = json!({ "customerId": self.user });
-            self.request("POST", &path, Some(&body)).await?.success(&path)?;
+            self.request("POST", &path, Some(&body)).await?.success(&path).map_err(Failure::refused)?;
             self.stats.record_redeemed();
         }
         Ok(())
     }
 
     /// Like [`Customer::request`], for requests that must succeed. Returns the body.
-    async fn request_ok(&mut self, method: &'static str, path: &str) -> Result<Value, String> {
-        self.request(method, path, None).await?.success(path)
+    async fn request_ok(&mut self, method: &'static str, path: &str) -> Result<Value, Failure> {
+        self.request(method, path, None).await?.success(path).map_err(Failure::refused)
     }
 
     /// Sends a request to the next node, and retries it until there is a final response.
@@ -159,7 +163,7 @@ impl Customer {
         method: &'static str,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<HttpResponse, String> {
+    ) -> Result<HttpResponse, Failure> {
         self.node += 1;
         let response = self.shop.request(self.node, method, path, body).await?;
         self.stats.record_request();

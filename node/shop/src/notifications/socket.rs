@@ -43,7 +43,7 @@ type PartialRecord = Option<(u32, u64, usize)>;
 /// The notifications of one client.
 struct NotificationStream {
     topic: &'static str,
-    records: streams::Records,
+    records: streams::RecordStream,
     filter: Filter,
     position: Position,
     partial: PartialRecord,
@@ -133,7 +133,7 @@ async fn open_stream(
     let (position, partial) = match query.after.as_deref() {
         None => (ends(log, topic, &partitions).await?, None),
         Some(text) => {
-            let (text, restore_id) = split_restore_id(text);
+            let streams::PositionText { position: text, restore_id } = split_restore_id(text);
             let (position, partial) = after(text, &partitions)
                 .ok_or_else(|| Problem::malformed("after", "expected a position, or an id if `customer` is given"))?;
             // The id of a notification has no colon, and does not say which restore it belongs to.
@@ -205,7 +205,7 @@ impl NotificationStream {
     /// The next notification. Waits for new events. `None`: the log cannot be read any more.
     async fn next(&mut self) -> Option<Notification> {
         while self.waiting.is_empty() {
-            let (partition, record) = self.records.next().await?.ok()?;
+            let streams::PartitionRecord { partition, record } = self.records.next().await?.ok()?;
             let mut notifications = self.filter.for_record(self.topic, partition, &record);
             if let Some((_, _, received)) =
                 self.partial.take_if(|(of, offset, _)| (*of, *offset) == (partition, record.offset))

@@ -9,7 +9,7 @@ use arbitrary::Unstructured;
 use corduroy::{
     service::{Contract as _, Place, Service},
     testing::{
-        Rules, Then,
+        Keyed, Rules, Then,
         fuzz::{Target, number},
     },
 };
@@ -32,7 +32,7 @@ const READS: usize = 12;
 /// A service with one partition, and the log of its events.
 struct ServiceSim<S: Service> {
     rules: Rules<S>,
-    log: Vec<(String, S::Event)>,
+    log: Vec<Keyed<S::Event>>,
 }
 
 impl<S: Service> ServiceSim<S> {
@@ -70,7 +70,7 @@ impl<S: Service> ServiceSim<S> {
 
     /// Reads the next event of another service. Returns whether there was one.
     fn read<P: Service>(&mut self, peer: &ServiceSim<P>, cursor: &mut usize) -> bool {
-        let Some((key, event)) = peer.log.get(*cursor) else { return false };
+        let Some(Keyed { key, value: event }) = peer.log.get(*cursor) else { return false };
         let thens = self.rules.receive_at(P::NAME, 0, *cursor as u64, key, event).expect("the event can be decoded");
         *cursor += 1;
         self.append(&thens);
@@ -242,19 +242,19 @@ impl Shop {
 
     fn books(&self) -> Books {
         let mut paid_otherwise = BTreeMap::<String, i64>::new();
-        for (_, event) in &self.payment.log {
+        for Keyed { value: event, .. } in &self.payment.log {
             if let Some(payment::event::Event::PaidDirect(paid)) = &event.event {
                 *paid_otherwise.entry(paid.user.clone()).or_default() += paid.amount;
             }
         }
         Books {
-            orders: self.order.rules.states().into_iter().collect(),
-            payments: self.payment.rules.states().into_iter().collect(),
+            orders: self.order.rules.states(),
+            payments: self.payment.rules.states(),
             paid_otherwise,
-            stock: self.stock.rules.states().into_iter().collect(),
-            vouchers: self.voucher.rules.states().into_iter().collect(),
-            days: self.activity.rules.states().into_iter().collect(),
-            customers: self.account.rules.states().into_iter().collect(),
+            stock: self.stock.rules.states(),
+            vouchers: self.voucher.rules.states(),
+            days: self.activity.rules.states(),
+            customers: self.account.rules.states(),
         }
     }
 }

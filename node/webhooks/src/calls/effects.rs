@@ -261,7 +261,7 @@ async fn read_again(log: &Log, call: &Call) -> Result<Option<Record>, LogError> 
         return Ok(None);
     }
     let mut records = streams::follow_partition(log, &call.topic, call.partition, call.offset, streams::OnTrim::Fail)?;
-    let record = records.next().await.transpose()?.map(|(_, record)| record);
+    let record = records.next().await.transpose()?.map(|found| found.record);
     Ok(record.filter(|record| {
         record.offset == call.offset && restore_before(log, record.time.0) == restore_before(log, call.time)
     }))

@@ -43,7 +43,7 @@ pub(crate) fn restored(log: &Log, subscription: &Subscription) -> Vec<Cursor> {
 }
 
 /// Index of a cursor, and the next record of its partition.
-type Next = (usize, Result<(u32, Record), LogError>);
+type Next = (usize, Result<streams::PartitionRecord, LogError>);
 
 /// Reads the records that a subscription was not called for yet.
 pub(crate) struct EventReader {
@@ -94,7 +94,7 @@ impl EventReader {
     pub(crate) async fn next(&mut self) -> Result<(Cursor, Record), LogError> {
         let next = self.records.next().await;
         let (at, next) = next.ok_or_else(|| LogError::Unavailable("all topics of the webhook have ended".into()))?;
-        let record = next?.1;
+        let record = next?.record;
         if record.offset > self.read[at] {
             let Cursor { topic, partition, .. } = self.reported[at].clone();
             self.missed.push(Range { topic, partition, from: self.read[at], to: record.offset });

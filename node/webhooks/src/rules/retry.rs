@@ -4,6 +4,7 @@ use super::{
     subscription_of,
 };
 use crate::proto::{self as pb, Outcome, command::Command, event::Event};
+use corduroy::service::DeadLetterKind;
 use corduroy_runtime::service::{Contract as _, Decide, EventPosition, Head, NewDeadLetter, Refusal, Timestamp};
 use std::time::Duration;
 
@@ -87,13 +88,13 @@ pub(crate) fn tried(
         (Outcome::Failed, None) if is_test => give_up(key, result, false, cx),
         (Outcome::Failed, None) => {
             let error = format!("{} was not delivered to {}: {result}", id_of(call), subscription.url);
-            add_dead_letter(&subscription, key, call, group.failed, "undeliverable", error, cx);
+            add_dead_letter(&subscription, key, call, group.failed, DeadLetterKind::Undeliverable, error, cx);
             give_up(key, result, subscription.ordered, cx)
         }
         (Outcome::Expired, _) => {
             let allowed = Duration::from_micros(subscription.max_age);
             let error = format!("event {} expired: it was older than {allowed:?}", id_of(call));
-            add_dead_letter(&subscription, key, call, 0, "expired", error, cx);
+            add_dead_letter(&subscription, key, call, 0, DeadLetterKind::Expired, error, cx);
             give_up(key, result, subscription.ordered, cx)
         }
     };
@@ -111,7 +112,7 @@ fn add_dead_letter(
     key: &str,
     call: &pb::Call,
     failed: u32,
-    reason: &'static str,
+    kind: DeadLetterKind,
     error: String,
     cx: &mut Decide<'_, Webhook>,
 ) {
@@ -121,7 +122,7 @@ fn add_dead_letter(
     let again = pb::Again { subscription: subscription.id.clone(), call: Some(next) };
     let source = Some(event_of(call));
     let command = &pb::Command { command: Some(Command::Again(again)) };
-    cx.add_dead_letter(NewDeadLetter { key, command, source, reason, error, tries, redriven });
+    cx.add_dead_letter(NewDeadLetter { key, command, source, kind, error, tries, redriven });
 }
 
 /// Removes the first call of a group. With `parks` the group is blocked by its dead letter: the `Release` command has the

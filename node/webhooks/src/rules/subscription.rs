@@ -3,6 +3,7 @@ use super::{
     RETRY_TIMER, ReadEvents, Webhook, call, change_group, emit, find, group_prefix, is_group, subscription_of,
 };
 use crate::proto::{self as pb, Status, command::Command, event::Event, state::State};
+use corduroy::service::Row;
 use corduroy_runtime::service::{Decide, Head, Refusal};
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ pub(crate) fn create(
         return Ok(());
     }
     // Subscription ids sort before groups.
-    let others = head.scan("").take_while(|(other, _)| !is_group(other)).count();
+    let others = head.scan("").take_while(|other| !is_group(&other.key)).count();
     if others >= MAX_SUBSCRIPTIONS {
         let reason = format!("there are already {MAX_SUBSCRIPTIONS} webhooks, the maximum: delete one first");
         return Err(Refusal::rule("", reason));
@@ -61,7 +62,7 @@ pub(crate) fn change(
     }
     // A client that resumes a subscription expects the receiver to work again, so all retries are due now.
     if change.status == Some(Status::Active.into()) {
-        for (group, state) in head.scan(&group_prefix(key)) {
+        for Row { key: group, state } in head.scan(&group_prefix(key)) {
             if let Some(State::Group(pb::Group { waits: true, .. })) = state.state {
                 cx.timer_for(&group, RETRY_TIMER).cancel();
                 change_group(head, &group, Event::CallDue(pb::CallDue {}), cx);
@@ -83,7 +84,7 @@ pub(crate) fn delete(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, We
         find(head, key)?;
     }
     let mut groups = Vec::new();
-    for (group, _) in head.scan(&prefix).take(MAX_DELETED_GROUPS) {
+    for Row { key: group, .. } in head.scan(&prefix).take(MAX_DELETED_GROUPS) {
         cx.timer_for(&group, RETRY_TIMER).cancel();
         groups.push(group);
     }

@@ -219,7 +219,7 @@ fn test_event_is_sent_once_and_leaves_no_state() {
     let mut rules = subscribed(false);
     for outcome in [Outcome::Delivered, Outcome::Failed] {
         send(&mut rules, Command::Test(pb::Test {}));
-        let groups = rules.states().into_iter().map(|(key, _)| key).filter(|key| is_group(key)).collect::<Vec<_>>();
+        let groups = rules.states().into_keys().filter(|key| is_group(key)).collect::<Vec<_>>();
         let [key] = &groups[..] else { panic!("{groups:?}") };
         let name = key.strip_prefix(&group_prefix(ID)).expect("a group of the subscription").to_owned();
         assert_eq!(group(&rules, &name).expect("the group exists").calls[0].topic, Webhook::NAME);

@@ -1,5 +1,6 @@
 //! A service with defects, and how its node reports them. The node runs in the process of the test.
 use crate::harness::{Ports, TEST_TIMEOUT, free_ports, http_get, wait_until};
+use corduroy::config::LoadedConfig;
 use corduroy_runtime::{
     calls::{CommandError, CommandOptions},
     config::{ConfigSources, Flags, NodeEntry},
@@ -116,7 +117,7 @@ fn error_with(port: u16, text: &str) -> Result<Value, String> {
 async fn crashed_loop_is_reported_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports();
-    let (config, builder) = corduroy_shop::app().load(&settings(dir.path(), &ports)).unwrap();
+    let LoadedConfig { node: config, own: builder } = corduroy_shop::app().load(&settings(dir.path(), &ports)).unwrap();
     let node = builder.config(config).service(Counter).start().await.unwrap();
     let http = ports.http;
     let readiness = || json_at(http, "/readiness");

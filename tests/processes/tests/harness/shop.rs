@@ -80,7 +80,7 @@ impl HttpClient {
         body: Option<String>,
     ) -> Result<HttpResponse, String> {
         let request = HttpRequest { method, path, headers, body: body.map(Bytes::from), ..HttpRequest::default() };
-        Ok(self.client.send_once(node, &request, REQUEST_TIMEOUT).await?)
+        self.client.send_once(node, &request, REQUEST_TIMEOUT).await.map_err(|error| error.to_string())
     }
 
     /// Sends a request and returns the response as soon as its headers arrive. The body may be an endless stream.
@@ -92,7 +92,10 @@ impl HttpClient {
         headers: &[(&str, &str)],
         body: Option<Bytes>,
     ) -> Result<http::Response<Body>, String> {
-        Ok(self.client.open(node, &HttpRequest { method, path, headers, body, ..HttpRequest::default() }).await?)
+        self.client
+            .open(node, &HttpRequest { method, path, headers, body, ..HttpRequest::default() })
+            .await
+            .map_err(|error| error.to_string())
     }
 
     /// Sends a POST request without a body on its own connection, and returns without reading the response. Drop the

@@ -29,7 +29,7 @@ impl Reader {
         let mut signals = Signals::listen()?;
         let mut reported = None;
         while !sink.is_full() {
-            let partitions = Vec::from_iter(member.partitions().into_iter().map(|(_, number)| number));
+            let partitions = Vec::from_iter(member.partitions().into_iter().map(|own| own.partition));
             if reported.as_ref() != Some(&partitions) {
                 eprintln!(
                     "{}: reading partitions {:?} of {}",

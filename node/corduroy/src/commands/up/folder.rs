@@ -139,7 +139,7 @@ pub(super) fn credentials_of(dir: &Path) -> PathBuf {
 pub(super) fn open_key(dir: &Path) -> Result<ClusterKey, Failure> {
     let file = key_of(dir);
     if file.exists() {
-        return ClusterKey::load(&file).map_err(|error| Failure::usage(error.to_string()));
+        return ClusterKey::load(&file).map_err(Failure::usage);
     }
     let key = ClusterKey::generate(Uuid::now_v7().into_bytes());
     key.create(&file).map_err(|error| Failure::start(format!("cannot create {}: {error}", file.display())))?;

@@ -286,7 +286,7 @@ async fn announce(layout: &Layout, children: &Children, format: Format) -> Resul
 async fn own_credentials(layout: &Layout) -> Result<Credentials, Failure> {
     let file = layout.credentials_file();
     let saved = match file.exists() {
-        true => Some(Credentials::load(&file).map_err(|error| Failure::usage(error.to_string()))?),
+        true => Some(Credentials::load(&file).map_err(Failure::usage)?),
         false => None,
     };
     let mut credentials = match &saved {

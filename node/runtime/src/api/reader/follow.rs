@@ -10,8 +10,17 @@ use std::time::Duration;
 /// Pause between two attempts to reach a partition that is down.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// A stream of records with their partitions. It waits for new records at the end.
-pub type Records = BoxStream<'static, Result<(u32, Record), LogError>>;
+/// A stream of records. It waits for new ones at the end.
+pub type RecordStream = BoxStream<'static, Result<PartitionRecord, LogError>>;
+
+/// A record in a [`RecordStream`].
+#[derive(Clone, Debug)]
+pub struct PartitionRecord {
+    /// Number of the partition that has the record.
+    pub partition: u32,
+    /// The record, with its offset.
+    pub record: Record,
+}
 
 /// What a stream does if its next records are no longer kept.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,7 +42,7 @@ pub fn follow(
     partitions: &[u32],
     from: &Position,
     on_trim: OnTrim,
-) -> Result<Records, LogError> {
+) -> Result<RecordStream, LogError> {
     let mut streams = Vec::new();
     for partition in partitions {
         streams.push(match from.since(*partition) {
@@ -41,7 +50,7 @@ pub fn follow(
             None => follow_partition(log, topic, *partition, from.next(*partition), on_trim)?,
         });
     }
-    let until_failed = |failed: &mut bool, next: Result<(u32, Record), LogError>| {
+    let until_failed = |failed: &mut bool, next: Result<PartitionRecord, LogError>| {
         let next = (!*failed).then_some(next);
         *failed |= next.as_ref().is_some_and(Result::is_err);
         future::ready(next)
@@ -50,7 +59,7 @@ pub fn follow(
 }
 
 /// Follows a partition from a time on, once it is available.
-fn follow_since(log: Log, topic: String, partition: u32, time: Timestamp, on_trim: OnTrim) -> Records {
+fn follow_since(log: Log, topic: String, partition: u32, time: Timestamp, on_trim: OnTrim) -> RecordStream {
     let records = async move {
         loop {
             match log.offset_at(&topic, partition, time, Consistency::Linearizable).await {
@@ -73,7 +82,7 @@ pub fn follow_partition(
     partition: u32,
     from: u64,
     on_trim: OnTrim,
-) -> Result<Records, LogError> {
+) -> Result<RecordStream, LogError> {
     let pages = stream::try_unfold(log.subscribe(topic, partition, from)?, move |mut subscription| async move {
         loop {
             match subscription.next().await {
@@ -82,6 +91,6 @@ pub fn follow_partition(
             }
         }
     });
-    let with_partition = move |record: Record| Ok::<_, LogError>((partition, record));
+    let with_partition = move |record: Record| Ok::<_, LogError>(PartitionRecord { partition, record });
     Ok(pages.map_ok(move |page| stream::iter(page.into_iter().map(with_partition))).try_flatten().boxed())
 }

@@ -74,7 +74,7 @@ impl PageQuery<'_> {
             let missing =
                 || LogError::Unavailable(format!("{topic}/{partition} returned no record at offset {offset}"));
             let record = timeout(READ_TIMEOUT, records.next()).await.map_err(|_| missing())?;
-            let (_, record) = record.ok_or_else(missing)??;
+            let record = record.ok_or_else(missing)??.record;
 
             page.next = record.offset + 1;
             if self.matches(&record) {

@@ -120,9 +120,21 @@ pub fn with_restore_id(text: String, restore_id: u64) -> String {
     if restore_id == 0 { text } else { format!("{text}_{restore_id}") }
 }
 
+/// The parts of a text from [`with_restore_id`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PositionText<'a> {
+    /// The text of the position.
+    pub position: &'a str,
+    /// The id of the cluster's last restore when the text was made. 0: there was none.
+    pub restore_id: u64,
+}
+
 /// The reverse of [`with_restore_id`].
-pub fn split_restore_id(text: &str) -> (&str, u64) {
-    text.split_once('_').and_then(|(position, id)| Some((position, id.parse().ok()?))).unwrap_or((text, 0))
+pub fn split_restore_id(text: &str) -> PositionText<'_> {
+    match text.split_once('_').map(|(position, id)| (position, id.parse())) {
+        Some((position, Ok(restore_id))) => PositionText { position, restore_id },
+        _ => PositionText { position: text, restore_id: 0 },
+    }
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ pub(crate) use self::{
     sse::routes,
 };
 pub use crate::api::reader::{
-    follow::{OnTrim, Records, follow, follow_partition},
-    position::{Position, split_restore_id, with_restore_id},
+    follow::{OnTrim, PartitionRecord, RecordStream, follow, follow_partition},
+    position::{Position, PositionText, split_restore_id, with_restore_id},
 };
 
 use corduroy_log::Log;

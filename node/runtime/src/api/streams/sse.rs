@@ -2,7 +2,7 @@
 use super::{node_stopping, record::RecordJson};
 use crate::api::reader::{
     follow,
-    position::{Position, split_restore_id, with_restore_id},
+    position::{Position, PositionText, split_restore_id, with_restore_id},
 };
 use crate::{
     api::{
@@ -94,7 +94,7 @@ async fn stream_topic(
     let events = records.flat_map(move |next| {
         let mut gap = None;
         let event = match next {
-            Ok((partition, record)) => {
+            Ok(follow::PartitionRecord { partition, record }) => {
                 let expected = position.since(partition).map_or(position.next(partition), |_| record.offset);
                 gap = trimmed_event(partition, expected, record.offset);
                 position.advance(partition, record.offset);
@@ -146,7 +146,7 @@ async fn read_request(
     let seen = headers.get("last-event-id").and_then(|id| id.to_str().ok()).filter(|seen| !seen.is_empty());
     let position = match (seen, query.from.as_deref()) {
         (Some(seen), _) => {
-            let (seen, restore_id) = split_restore_id(seen);
+            let PositionText { position: seen, restore_id } = split_restore_id(seen);
             // A client that stores only offsets sends no topic id, and no restore id.
             let (seen, id) = seen.split_once('@').map_or((seen, None), |(seen, id)| (seen, Some(id)));
             if id.is_some_and(|id| id != topic_id.to_string()) {

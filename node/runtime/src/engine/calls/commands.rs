@@ -13,7 +13,10 @@ use corduroy_log::{
     LeaderSearch, LogError,
     world::{self, Instant},
 };
-use corduroy_proto::runtime::{self as pb, answer, command_call, service_answer::Outcome, service_call};
+use corduroy_proto::{
+    PartitionOffset,
+    runtime::{self as pb, answer, command_call, service_answer::Outcome, service_call},
+};
 use std::{fmt, time::Duration};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -58,7 +61,7 @@ pub struct CommandAnswer<T> {
     /// The reply of the service, or its refusal.
     pub value: T,
     /// A read that has reached these positions sees the result of the command.
-    pub positions: Vec<pb::Position>,
+    pub positions: Vec<PartitionOffset>,
     /// The command was executed earlier, and this is its stored answer.
     pub replayed: bool,
 }

@@ -15,6 +15,7 @@ pub use self::{
     idempotency_key::{derived_id, hash_of_key, id_of_key},
     queries::QueryResult,
 };
+pub use corduroy_proto::PartitionOffset;
 pub(crate) use queries::Selection;
 #[doc(hidden)]
 pub use replay::{AggregateHistory, HistoryEvent, ReplayEnd};

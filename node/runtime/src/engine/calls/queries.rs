@@ -6,7 +6,10 @@ use corduroy_log::{
     Consistency, LeaderSearch, LogError, Timestamp,
     world::{self, Instant},
 };
-use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome, service_call};
+use corduroy_proto::{
+    PartitionOffset,
+    runtime::{self as pb, query_call, service_answer::Outcome, service_call},
+};
 use std::time::Duration;
 
 /// Timeout of one attempt of a query.
@@ -18,7 +21,7 @@ pub struct QueryResult<T> {
     /// What the query asked for.
     pub value: T,
     /// The result includes everything below this offset.
-    pub position: pb::Position,
+    pub position: PartitionOffset,
     /// Log time of the last batch that the result includes.
     pub time: Timestamp,
 }

@@ -7,8 +7,8 @@
 use crate::{
     engine::replica::{builds::Builds, commands::Share},
     service::{
-        AnyService, AttemptResult, CommandId, Decision, DecisionContext, EncodedInput, EventPosition, Fault, Origin,
-        Place, Refusal, Unreadable, next_occurrence, state::State,
+        AnyService, AttemptResult, CommandId, DeadLetterKind, Decision, DecisionContext, EncodedInput, EventPosition,
+        Fault, Origin, Place, Refusal, Unreadable, next_occurrence, state::State,
     },
     telemetry::trace::{self, TraceContext, Traced},
 };
@@ -287,7 +287,7 @@ impl Executor {
             Ok(inputs) => self.execute_inputs(&source, inputs),
             // Each partition keeps a dead letter: it is not known which of them a later build routes the event to.
             Err((event, why)) => {
-                self.add_dead_letter(Cause::Source(source), *event, "invalid", why, None);
+                self.add_dead_letter(Cause::Source(source), *event, DeadLetterKind::Invalid, why, None);
                 StepResult::Added
             }
         }
@@ -329,7 +329,7 @@ impl Executor {
                 self.add_dead_letter(
                     Cause::Timer(timer.id),
                     input,
-                    "fault",
+                    DeadLetterKind::Fault,
                     format!("it does not repeat: {why}"),
                     None,
                 );
@@ -372,7 +372,7 @@ impl Executor {
         };
         let why = format!("effect {} has failed: {why}", effect.name);
         let input = pb::Input { command: timer.command.clone(), tries: timer.tries, effect: Some(effect), ..input };
-        self.add_dead_letter(cause, input, "undeliverable", why, None);
+        self.add_dead_letter(cause, input, DeadLetterKind::Undeliverable, why, None);
         StepResult::Added
     }
 
@@ -416,12 +416,12 @@ impl Executor {
         // An event may be routed to several commands, of which only one is poison.
         let poison = self.poison.iter().find(|(of, poison, _)| poison == *input && *of == identity(cause));
         if let Some(why) = poison.map(|(.., why)| why.clone()) {
-            return self.give_up(execution, "fault", why);
+            return self.give_up(execution, DeadLetterKind::Fault, why);
         }
 
         self.start_batch();
         if let Some(why) = self.expiry_error(cause, input) {
-            return self.give_up(execution, "expired", why);
+            return self.give_up(execution, DeadLetterKind::Expired, why);
         }
 
         let mut decision = match self.call_rules(&execution) {
@@ -430,13 +430,13 @@ impl Executor {
             Err(Unreadable(why)) if matches!(cause, Cause::Command(_)) => {
                 return self.answer_only(execution.cause, execution.command_id, Err(Refusal::malformed(why)));
             }
-            Err(Unreadable(why)) => return self.give_up(execution, "invalid", why),
+            Err(Unreadable(why)) => return self.give_up(execution, DeadLetterKind::Invalid, why),
         };
 
-        if let Some(Fault { reason, why }) =
+        if let Some(Fault { kind, why }) =
             decision.unstorable.take().map(|why| Fault::new(why.to_string())).or(decision.outcome.fault.take())
         {
-            return self.give_up(execution, reason, why);
+            return self.give_up(execution, kind, why);
         }
         match decision.outcome.retry {
             Some(after) => self.postpone(execution, after),
@@ -465,8 +465,8 @@ impl Executor {
     }
 
     /// Stores the input as a dead letter.
-    fn give_up(&mut self, execution: Execution<'_>, reason: &str, why: String) -> StepResult {
-        self.add_dead_letter(execution.cause, execution.input.clone(), reason, why, execution.letter);
+    fn give_up(&mut self, execution: Execution<'_>, kind: DeadLetterKind, why: String) -> StepResult {
+        self.add_dead_letter(execution.cause, execution.input.clone(), kind, why, execution.letter);
         StepResult::Added
     }
 
@@ -475,10 +475,14 @@ impl Executor {
         if matches!(execution.cause, Cause::Redrive(_)) {
             // Inputs that wait behind the dead letter would overtake it, and the caller would get no answer.
             let why = format!("not possible yet: redrive it again in {after:?} or later");
-            return self.give_up(execution, "exhausted", why);
+            return self.give_up(execution, DeadLetterKind::Exhausted, why);
         }
         if execution.input.tries + 1 >= MAX_ATTEMPTS {
-            return self.give_up(execution, "exhausted", format!("not possible in {MAX_ATTEMPTS} attempts"));
+            return self.give_up(
+                execution,
+                DeadLetterKind::Exhausted,
+                format!("not possible in {MAX_ATTEMPTS} attempts"),
+            );
         }
 
         let timer = retry_timer(execution.input, self.draft.time, after);
@@ -539,7 +543,7 @@ impl Executor {
             "{total} bytes of events and timers, {largest} in one event: the limits are {} and {}",
             self.input_limit, self.event_limit
         );
-        let Some(client) = execution.client() else { return self.give_up(execution, "fault", why) };
+        let Some(client) = execution.client() else { return self.give_up(execution, DeadLetterKind::Fault, why) };
 
         // The client can send less. A dead letter would block the key, and could never be retried.
         let refusal = Refusal::new("too-large", format!("the command causes {why}"));

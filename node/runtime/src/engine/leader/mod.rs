@@ -32,7 +32,7 @@ use crate::{
 };
 use corduroy_log::{
     CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, Topic, WriteOutcome,
-    telemetry::{Timer, catalog::COMMIT_STAGE_SECONDS},
+    telemetry::{LatencyHistogram, catalog::COMMIT_STAGE_SECONDS},
     world::{self, Instant, Tasks},
 };
 use corduroy_proto::{
@@ -289,7 +289,7 @@ struct Leader<'a> {
     copy: CopyProgress,
     sources: Sources,
     commands: VecDeque<QueuedCommand>,
-    queue_timer: Arc<Timer>,
+    queue_timer: Arc<LatencyHistogram>,
     in_flight: InFlight,
     /// Set while the disks are full, or no majority takes entries. Commands are refused then.
     appends_refused: Option<LogError>,

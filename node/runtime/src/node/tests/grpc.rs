@@ -57,7 +57,7 @@ async fn only_listed_methods_of_a_program_are_served() {
     let with_grpc = |config| {
         program(config)
             .grpc(&[], |calls, routes| _ = routes.add_service(NotesServer(calls)))
-            .grpc_access(vec![("Notes/Add", MethodAccess::Needs(&[Right::Write("notes")]))])
+            .grpc_access("Notes/Add", MethodAccess::Needs(&[Right::Write("notes")]))
     };
     let running = Settings::new().start_with(with_grpc).await;
 

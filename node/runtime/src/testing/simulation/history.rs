@@ -3,6 +3,7 @@ use super::plan::{EffectFault, SentCommand};
 use crate::{
     Registry,
     service::{CommandId, Content, Contract, Refusal, Service, Storable, state::State},
+    testing::Keyed,
 };
 use corduroy_log::{CommittedEntry, Record, Timestamp, testing::Sim as World};
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
@@ -228,17 +229,19 @@ impl<O> End<O> {
     }
 
     /// All events of a service with the keys of their aggregates, in order.
-    pub fn events<C: Contract>(&self) -> Vec<(String, C::Event)> {
+    pub fn events<C: Contract>(&self) -> Vec<Keyed<C::Event>> {
         self.require(C::NAME);
         let own = self.decisions.iter().filter(|decision| decision.service == C::NAME);
-        own.flat_map(|decision| &decision.events).map(|record| (key_of(record), event_of::<C>(record))).collect()
+        own.flat_map(|decision| &decision.events)
+            .map(|record| Keyed { key: key_of(record), value: event_of::<C>(record) })
+            .collect()
     }
 
     /// The commands of the setup and the workload that a service has not refused, with their keys, in order.
-    pub fn accepted<C: Contract>(&self) -> Vec<(String, C::Command)> {
+    pub fn accepted<C: Contract>(&self) -> Vec<Keyed<C::Command>> {
         self.require(C::NAME);
         let own = self.accepted.iter().filter(|sent| sent.service == C::NAME);
-        own.map(|sent| (sent.key.clone(), decoded(&sent.command))).collect()
+        own.map(|sent| Keyed { key: sent.key.clone(), value: decoded(&sent.command) }).collect()
     }
 
     fn require(&self, service: &str) {

@@ -16,7 +16,7 @@ pub use history::End;
 pub use plan::Workload;
 
 use super::{
-    ServiceSim, SimRegistry,
+    ServiceSim,
     driver::{Failure, Listener, Outcome, Shrinker, Simulator, report, shrink},
     sim::lock,
 };
@@ -40,7 +40,7 @@ const SEEDS: &str = "CORDUROY_SIM_SEEDS";
 const SHRINK_RUNS: u32 = 300;
 
 type Script = Box<dyn Fn(&mut Workload) + Sync>;
-type AddFake<O> = Arc<dyn Fn(SimRegistry, Arc<Mutex<O>>) -> SimRegistry + Send + Sync>;
+type AddFake<O> = Arc<dyn Fn(Registry, Arc<Mutex<O>>) -> Registry + Send + Sync>;
 type Invariant<O> = Box<dyn Fn(&End<O>) + Sync>;
 
 /// A test of a whole program: three nodes in virtual time, a workload, faults, and invariants.
@@ -162,10 +162,9 @@ impl<O: Clone + Send + Sync + 'static> Simulation<O> {
     /// Runs all seeds, up to the first that fails.
     ///
     /// # Errors
-    /// The report of that seed: the violation, the timeline of the shortest run that was found to have it, and the
-    /// command that repeats it. Also if the workload has caused no event in any run, which proves nothing.
-    pub fn try_run(self) -> Result<(), String> {
-        self.program.check_services().map_err(|error| error.to_string())?;
+    /// See [`SimulationError`].
+    pub fn try_run(self) -> Result<(), SimulationError> {
+        self.program.check_services().map_err(|error| SimulationError::Setup(error.to_string()))?;
         let chosen = variable(SEED)?;
         let seeds = chosen.map_or(0..variable(SEEDS)?.unwrap_or(self.seeds), |seed| seed..seed.saturating_add(1));
         let driven = Driven(self);
@@ -178,17 +177,33 @@ impl<O: Clone + Send + Sync + 'static> Simulation<O> {
                 Err(failure) => {
                     eprintln!("seed {seed} fails with {plan}; looking for a shorter run");
                     let (plan, failure) = shrink(&driven, plan, failure, SHRINK_RUNS);
-                    return Err(report(&driven, seed, &plan, &failure));
+                    return Err(SimulationError::Violation { seed, report: report(&driven, seed, &plan, &failure) });
                 }
             }
         }
-        driven.missing(&events, 0).pop().map_or(Ok(()), Err)
+        driven.missing(&events, 0).pop().map_or(Ok(()), |why| Err(SimulationError::Setup(why)))
     }
 }
 
-fn variable(name: &str) -> Result<Option<u64>, String> {
-    let parse = |text: String| text.parse().map_err(|_| format!("invalid {name} {text:?}: expected a number"));
-    std::env::var(name).ok().map(parse).transpose()
+/// Why a [`Simulation`] has not passed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SimulationError {
+    /// A seed has broken an invariant or a guarantee.
+    #[error("{report}")]
+    Violation {
+        /// The seed, for `CORDUROY_SIM_SEED`.
+        seed: u64,
+        /// The violation, the timeline of the shortest run that was found to have it, and the command that repeats it.
+        report: String,
+    },
+    /// The simulation proves nothing: its program or an environment variable is invalid, or its workload has caused no event.
+    #[error("{0}")]
+    Setup(String),
+}
+
+fn variable(name: &str) -> Result<Option<u64>, SimulationError> {
+    let Ok(text) = std::env::var(name) else { return Ok(None) };
+    text.parse().map(Some).map_err(|_| SimulationError::Setup(format!("invalid {name} {text:?}: expected a number")))
 }
 
 /// A simulation, as the driver sees it.

@@ -8,7 +8,7 @@ use crate::{
     engine::calls::CommandError,
     service::{Content, EffectError, EffectFunction},
     testing::{
-        ServiceSim, SimRegistry, SimServices,
+        ServiceSim, SimServices,
         faults::{Fault, FaultKind, FaultTarget},
         sim::lock,
     },
@@ -34,7 +34,7 @@ const MS: Duration = Duration::from_millis(1);
 /// Jumps of the clock in one wait, and at the end.
 const MAX_JUMPS: u32 = 50;
 
-type AddServices = Arc<dyn Fn(SimRegistry) -> SimRegistry + Send + Sync>;
+type AddServices = Arc<dyn Fn(Registry) -> Registry + Send + Sync>;
 
 /// Returns the number of events after the setup. Panics if the run cannot go on.
 pub(super) fn run(
@@ -75,11 +75,11 @@ pub(super) fn run(
 
 /// The services of the program, with fakes in the place of its effects.
 fn simulated_node(
-    node: SimRegistry,
+    node: Registry,
     history: &Arc<Mutex<History>>,
     add_fakes: &AddServices,
     may_give_up: bool,
-) -> SimRegistry {
+) -> Registry {
     let mut node = lock(history).program.add_to(node);
     for function in Arc::make_mut(&mut node.effects).values_mut() {
         function.call = Arc::new(|_, _| Box::pin(async { panic!("replace its function with `Simulation::effect`") }));

@@ -163,7 +163,7 @@ fn results_records_and_schedules_take_effect_once_under_all_faults() {
         let hours = end
             .events::<Post>()
             .into_iter()
-            .filter_map(|(_, event)| if let Event::Ticked(hour) = event { Some(hour) } else { None });
+            .filter_map(|event| if let Event::Ticked(hour) = event.value { Some(hour) } else { None });
         let hours: Vec<u64> = hours.collect();
         assert!(hours.len() >= 4 && hours.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{hours:?}");
     });
@@ -210,10 +210,12 @@ fn mistakes_of_a_test_are_reported() {
             "fixed: none sent",
         ),
     ] {
-        let report = simulation.try_run().expect_err(text);
+        let report = simulation.try_run().expect_err(text).to_string();
         assert!(report.contains(text) && report.contains("1 action and 0 faults"), "{report}");
     }
-    assert!(Simulation::new(program()).seeds(0).try_run().is_err_and(|report| report.contains("proves nothing")));
+    assert!(
+        Simulation::new(program()).seeds(0).try_run().is_err_and(|error| error.to_string().contains("proves nothing"))
+    );
 }
 
 /// Loses a field at one event, and depends on the order of a set at the other.
@@ -248,7 +250,7 @@ fn mistakes_that_would_be_silent_fail_a_test() {
     assert!(Rules::new(Post).when("", &Command::Tick).refusal().is_some());
     assert!(IndexQuery::equal("snet", 1).check_index::<Post>().is_err_and(|error| error.contains("sent")));
     let report = Simulation::new(program()).always::<Sloppy>("never", |_| false).try_run();
-    assert!(report.is_err_and(|report| report.contains("has no service")));
+    assert!(report.is_err_and(|error| error.to_string().contains("has no service")));
 }
 
 #[test]
@@ -260,7 +262,11 @@ fn timer_replaces_the_one_with_its_name() {
     let mut rules = rules.restored();
     rules.when("a", &Command::Cancel("z".into()));
     let fired: Vec<_> = rules.wait(9 * SECOND).iter().flat_map(|then| then.keyed_events()).collect();
-    assert_eq!(fired, [("a", "y"), ("b", "x"), ("a", "x")].map(|(key, name)| (key.into(), Event::Sent(name.into()))));
+    assert_eq!(
+        fired,
+        [("a", "y"), ("b", "x"), ("a", "x")]
+            .map(|(key, name)| crate::testing::Keyed { key: key.into(), value: Event::Sent(name.into()) })
+    );
 
     assert!(rules.when("a", &Command::Repeat("often".into())).refusal().is_some());
     rules.when("a", &Command::Repeat("* * * * * UTC".into()));

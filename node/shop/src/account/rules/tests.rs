@@ -184,7 +184,7 @@ fn order_without_a_valid_customer_is_ignored() {
     for customer in ["", "a/b", "/seed"] {
         assert_eq!(send_order(&mut rules, placed(customer, "o")), []);
     }
-    assert_eq!(rules.states(), []);
+    assert!(rules.states().is_empty());
 }
 
 #[test]
@@ -273,7 +273,7 @@ fn unreadable_input_becomes_a_dead_letter() {
     assert!(rules.receive_at("stock", 0, 0, "o", &payment::Event::default()).is_err());
     let mut state = None;
     Account::evolve(&mut state, "ann", &pb::Event::default(), At { offset: 0, time: rules.now() });
-    assert_eq!((state, rules.states()), (None, vec![]));
+    assert_eq!((state, rules.states().len()), (None, 0));
     assert!(!Account::knows(&pb::Event { event: Some(Event::Seeded(pb::Seed::default())) }));
 }
 

@@ -102,7 +102,7 @@ fn other_order_events_are_not_counted() {
     ] {
         assert_eq!(process(&mut rules, MIDNIGHT, event), []);
     }
-    assert_eq!(rules.states(), []);
+    assert!(rules.states().is_empty());
 }
 
 /// INV-28.
@@ -117,7 +117,7 @@ fn disabled_type_becomes_dead_letter_and_is_not_counted() {
     assert_eq!(faults, ["activity type ORDER_CANCELLED is not in activity.types"]);
     let unknown = pb::Command { command: Some(Command::Count(pb::Count { r#type: 99, n: 1 })) };
     assert!(rules.when("2024-07-01", &unknown).fault().is_some_and(|fault| fault.contains("99")));
-    assert_eq!(rules.states(), []);
+    assert!(rules.states().is_empty());
     process(&mut rules, MIDNIGHT, placed());
     assert_eq!(counts(&rules), [(("2024-07-01".to_owned(), 1), 1)].into(), "enabled types are counted");
 }

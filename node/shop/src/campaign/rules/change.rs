@@ -119,7 +119,7 @@ fn find(head: &Head<'_, Campaign>, key: &str) -> Result<pb::Entry, Refusal> {
 
 /// The events of a campaign.
 fn events(head: &Head<'_, Campaign>, campaign: u64) -> Vec<pb::Entry> {
-    head.scan(&keys::of_campaign(campaign)).map(|(_, event)| event).collect()
+    head.scan(&keys::of_campaign(campaign)).map(|row| row.state).collect()
 }
 
 fn check_inside(event: &pb::Entry, campaign: &pb::Entry) -> Result<(), Refusal> {

@@ -265,7 +265,7 @@ fn deleting_campaign_deletes_its_events() {
     let then = decide(&mut rules, &campaign_key(0), Command::Delete(pb::Delete::default()));
     assert_eq!(then.reply(), Some(pb::Reply::default()));
     assert_eq!(emitted(&[then]), [("EventDeleted", 0, 1), ("EventDeleted", 2, 1), ("CampaignDeleted", 0, 1)]);
-    let left: Vec<String> = rules.states().into_iter().map(|(key, _)| key).collect();
+    let left: Vec<String> = rules.states().into_keys().collect();
     assert_eq!(left, [campaign_key(1), event_key(1), format!("m/{:020}/{}", 1, event_key(1))]);
     assert_eq!(rules.timers(), 2, "the timers of the other campaign and its event");
     let then = decide(&mut rules, &event_key(1), Command::Delete(pb::Delete::default()));

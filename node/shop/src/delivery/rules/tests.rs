@@ -254,7 +254,7 @@ fn order_that_needs_no_delivery_has_none() {
     assert_eq!(send(&mut rules, OrderEvent::Confirmed(none)), None);
     let none = order::OrderDelivered { order: "o".into(), ..Default::default() };
     assert_eq!(send(&mut rules, OrderEvent::Delivered(none)), None);
-    assert_eq!(rules.states(), []);
+    assert!(rules.states().is_empty());
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn unreadable_input_becomes_a_dead_letter() {
     }
     assert!(rules.receive_at("order", 0, 0, "o", &order::Event::default()).is_err());
     assert!(rules.receive_at("order", 0, 0, "o", &order::Event { event: Some(release(None)) }).is_err());
-    assert_eq!((rules.states(), taken(&rules)), (vec![], vec![]));
+    assert_eq!((rules.states().len(), taken(&rules)), (0, vec![]));
     let mut state = None;
     Delivery::evolve(&mut state, "o", &pb::Event::default(), At { offset: 0, time: rules.now() });
     assert_eq!(state, None);

@@ -4,7 +4,7 @@
 //! order of the seed, including those of other partitions, so that the id follows from the number.
 use super::{Order, references, refusals, work};
 use crate::ids;
-use corduroy::service::{At, Decide, Head, Refusal, partition_of};
+use corduroy::service::{At, Decide, Head, Refusal, Row, partition_of};
 use corduroy_shop_proto::order as pb;
 use pb::{Line, Participant, Status, command::Command, event::Event, state::State};
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub(crate) fn seed(head: &Head<'_, Order>, seed: &pb::Seed, cx: &mut Decide<'_, 
     let mut replaced = Vec::new();
     // The first digits of the ids of seeded orders.
     let digits = 0..seed.orders.min(10);
-    for (key, state) in digits.flat_map(|digit| head.scan(&digit.to_string()).collect::<Vec<_>>()) {
+    for Row { key, state } in digits.flat_map(|digit| head.scan(&digit.to_string()).collect::<Vec<_>>()) {
         let Some(State::Order(order)) = state.state else { continue };
         if ids::decimal(&key).is_none_or(|number| number >= seed.orders) {
             continue;
@@ -87,7 +87,7 @@ pub(crate) fn seed(head: &Head<'_, Order>, seed: &pb::Seed, cx: &mut Decide<'_, 
 /// Stored aliases of orders that a seed has replaced.
 fn outdated_aliases(head: &Head<'_, Order>) -> impl Iterator<Item = String> {
     let aliases = [references::DUE, references::REF].into_iter().flat_map(move |prefix| head.scan(prefix));
-    aliases.filter_map(move |(key, state)| {
+    aliases.filter_map(move |Row { key, state }| {
         let Some(State::Alias(id)) = state.state else { return None };
         // Only numbers are ids of seeded orders.
         ids::decimal(&id)?;

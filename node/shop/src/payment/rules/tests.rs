@@ -212,7 +212,7 @@ fn hold_without_account_is_refused_and_creates_none() {
     assert_eq!(send(&mut rules, started(attempt("o", 1, "ann"), 10)), refused(10, 0, "account-missing"));
     assert_eq!(send(&mut rules, confirmed(attempt("o", 1, "ann"))), None);
     assert_eq!(send(&mut rules, release(attempt("o", 1, "ann"))), Some(Event::Voided(settled(0))));
-    assert_eq!(rules.states(), []);
+    assert!(rules.states().is_empty());
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn seed_creates_exactly_the_numbered_users() {
     for user in ["3", "00", "01", "+1", "-1", "", "seed", "ann", "18446744073709551616"] {
         assert_eq!(rules.state(user), None, "{user:?}");
     }
-    assert_eq!(rules.states(), [], "unchanged seeded users are not stored");
+    assert!(rules.states().is_empty(), "unchanged seeded users are not stored");
 }
 
 #[test]

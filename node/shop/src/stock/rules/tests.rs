@@ -311,7 +311,7 @@ fn seed_creates_exactly_the_numbered_items() {
     for key in ["3", "00", "01", "+1", "-1", "", "seed", "apple"] {
         assert_eq!(rules.state(key), None, "{key:?}");
     }
-    assert_eq!(rules.states(), [], "unchanged seeded items are not stored");
+    assert!(rules.states().is_empty(), "unchanged seeded items are not stored");
     rules.when("0", &wrap(Command::Subtract(40)));
     assert_eq!(free(&rules, "0"), 60, "the command came after the seed");
 }

@@ -1,7 +1,7 @@
 //! Messages about orders of other systems. These orders earn the same vouchers as orders of this shop.
 use super::{Voucher, key};
 use crate::settings::gross;
-use corduroy::service::Decide;
+use corduroy::service::{DeadLetterKind, Decide};
 use corduroy_shop_proto::voucher as pb;
 use pb::command::Command;
 use std::{fmt, time::Duration};
@@ -58,6 +58,6 @@ pub(crate) fn receive(message: &pb::Receive, cx: &mut Decide<'_, Voucher>) {
             let name = format!("message-{:x}", cx.random());
             cx.timer_for(key, name).after(Duration::ZERO, pb::Command { command: Some(Command::Consider(consider)) });
         }
-        Err(invalid) => cx.invalid(invalid.to_string()),
+        Err(invalid) => cx.fault_as(DeadLetterKind::Invalid, invalid.to_string()),
     }
 }

@@ -31,7 +31,9 @@ pub use self::{
 };
 
 use crate::settings::Settings;
-use corduroy::service::{At, Contract as _, Decide, Head, IndexKey, Input, Refusal, Service, Sources, contract};
+use corduroy::service::{
+    At, Contract as _, DeadLetterKind, Decide, Head, IndexKey, Input, Refusal, Service, Sources, contract,
+};
 use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     voucher as pb,
@@ -183,7 +185,10 @@ impl Voucher {
                 let pause = usize::try_from(input.tries).ok().and_then(|tries| pauses.get(tries));
                 match pause {
                     Some(pause) => cx.retry(*pause),
-                    None => cx.exhaust(format!("strategy {name} returned \"not yet\" {} times", pauses.len() + 1)),
+                    None => cx.fault_as(
+                        DeadLetterKind::Exhausted,
+                        format!("strategy {name} returned \"not yet\" {} times", pauses.len() + 1),
+                    ),
                 }
             }
         }

@@ -3,7 +3,10 @@ use super::{
     partition_of_code, pb,
 };
 use crate::settings::{Settings, gross};
-use corduroy::testing::{Rules, Then};
+use corduroy::{
+    service::DeadLetterKind,
+    testing::{Rules, Then},
+};
 use proptest::{prelude::*, strategy::Strategy as _};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -145,7 +148,7 @@ fn undecided_strategy_is_called_three_times_and_delays_no_other() {
     assert_eq!(second.iter().filter_map(Then::retry).collect::<Vec<_>>(), [25 * SECOND]);
     assert!(rules.wait(24 * SECOND).is_empty());
     let third = rules.wait(SECOND);
-    assert_eq!(third.iter().filter_map(Then::fault_reason).collect::<Vec<_>>(), ["exhausted"]);
+    assert_eq!(third.iter().filter_map(Then::fault_kind).collect::<Vec<_>>(), [DeadLetterKind::Exhausted]);
     assert_eq!((rules.timers(), rules.state(&key("o", "Never"))), (0, None));
 }
 
@@ -155,7 +158,7 @@ fn disabled_strategy_leaves_a_dead_letter_and_no_voucher() {
     assert!(route(&mut rules, &delivered("o", "ada", 15_000, 1900)).is_empty(), "no strategy is enabled");
     let consider = pb::Consider { facts: Some(pb::Facts::default()), strategy: "Gone".into() };
     let then = rules.when("o/Gone", &pb::Command { command: Some(Command::Consider(consider)) });
-    assert_eq!((then.fault_reason(), then.events().len()), (Some("fault"), 0));
+    assert_eq!((then.fault_kind(), then.events().len()), (Some(DeadLetterKind::Fault), 0));
 }
 
 #[test]

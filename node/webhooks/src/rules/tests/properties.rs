@@ -96,7 +96,7 @@ impl Expected {
 
 /// Offsets of all events with a pending call.
 fn waiting(rules: &Rules<Webhook>) -> BTreeSet<u64> {
-    let groups = rules.states().into_iter().filter_map(|(_, state)| match state.state {
+    let groups = rules.states().into_values().filter_map(|state| match state.state {
         Some(State::Group(group)) => Some(group.calls),
         _ => None,
     });

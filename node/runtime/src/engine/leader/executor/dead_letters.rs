@@ -1,7 +1,7 @@
 //! Dead letters: inputs that cannot be executed. Later inputs of the same key wait behind them, which is called
 //! *parked* (R58). Commands of an event are also parked if their command batch has no more room.
 use super::{Executor, StepResult, routing::route};
-use crate::service::{CommandId, Refusal};
+use crate::service::{CommandId, DeadLetterKind, Refusal};
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message as _;
@@ -131,7 +131,7 @@ impl Executor {
                 }
             }
             Err(why) => {
-                self.add_dead_letter(cause, input.clone(), "invalid", why, letter);
+                self.add_dead_letter(cause, input.clone(), DeadLetterKind::Invalid, why, letter);
                 StepResult::Added
             }
         }
@@ -160,7 +160,7 @@ impl Executor {
         &mut self,
         cause: Cause,
         input: pb::Input,
-        reason: &str,
+        kind: DeadLetterKind,
         error: String,
         before: Option<&pb::DeadLetter>,
     ) {
@@ -173,7 +173,7 @@ impl Executor {
         let error = shortened(error);
         let is_of_client = matches!(cause, Cause::Command(_));
         // The text of a defect, such as a panic, is for operators.
-        let failed = match is_of_client && reason == "fault" {
+        let failed = match is_of_client && kind == DeadLetterKind::Fault {
             true => "the service failed".to_owned(),
             false => format!("the service failed: {error}"),
         };
@@ -202,7 +202,7 @@ impl Executor {
         let letter = self.with_retry_time(pb::DeadLetter {
             id,
             input: Some(input),
-            reason: reason.into(),
+            reason: kind.name().into(),
             error,
             redriven: before.map_or(redriven, |letter| letter.redriven + 1),
             first: before.map_or(now, |letter| letter.first),

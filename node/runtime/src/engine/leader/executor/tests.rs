@@ -346,7 +346,13 @@ fn deliver(executor: &mut Executor, record: &Record) {
 /// Stores an input as a dead letter without executing it.
 fn store(executor: &mut Executor, input: pb::Input) {
     let input = pb::Input { key: "key".into(), ..input };
-    executor.add_dead_letter(Cause::Source(pb::SourceCause::default()), input, "expired", String::new(), None);
+    executor.add_dead_letter(
+        Cause::Source(pb::SourceCause::default()),
+        input,
+        DeadLetterKind::Expired,
+        String::new(),
+        None,
+    );
 }
 
 fn encoded(command: u64) -> Bytes {
@@ -523,7 +529,7 @@ fn key_of_another_partition_is_a_fault_that_only_operators_see() {
                 key: &key,
                 command: &key,
                 source: None,
-                reason: "expired",
+                kind: DeadLetterKind::Expired,
                 error,
                 tries: 0,
                 redriven: 0,

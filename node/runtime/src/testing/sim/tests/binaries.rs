@@ -1,10 +1,11 @@
 //! Clusters whose nodes run different services.
 use super::{Counter, MS, SECOND, ServiceSim, SimServices, count, wait_until};
 use crate::{
+    Registry,
     config::{ServiceConfig, StateLimits},
     engine::calls::{CommandOptions, Services},
     service::{Aggregate, Decide, Refusal, Sources, contract},
-    testing::{SimRegistry, sim::lock},
+    testing::sim::lock,
 };
 use corduroy_log::{
     Config, Log, NewTopic, NodeId, Retention,
@@ -80,7 +81,7 @@ impl Deployment {
                 config.timing.checkpoint_interval = 2 * SECOND;
             }
         };
-        let services = move |node: SimRegistry| {
+        let services = move |node: Registry| {
             lock(&starting).chars().fold(node.config(config.clone()), |node, service| match service {
                 'c' => node.service_with(Counter, partitions),
                 'l' => node.service_with(Listener, partitions),

@@ -90,12 +90,12 @@ proptest! {
         check_at_rest(&world);
         // INV-21: replaying the events gives the same accounts.
         let facts = world.account.log.iter();
-        let replayed = facts.fold(Rules::new(Account), |rules, (key, fact)| rules.given(key, std::slice::from_ref(fact)));
+        let replayed = facts.fold(Rules::new(Account), |rules, fact| rules.given(&fact.key, std::slice::from_ref(&fact.value)));
         prop_assert_eq!(replayed.states(), world.account.rules.states());
         // The offsets in an account are those of its events.
         for user in USERS {
             let offsets = world.account.rules.state(user).unwrap_or_default().offsets;
-            let found: Vec<_> = offsets.iter().map(|offset| world.account.log[*offset as usize].1.clone()).collect();
+            let found: Vec<_> = offsets.iter().map(|offset| world.account.log[*offset as usize].value.clone()).collect();
             let of_user = |event: pb::CustomerEvent| pb::Event { event: Some(Event::Customer(event)) };
             prop_assert_eq!(found, world.events(user).into_iter().map(of_user).collect::<Vec<_>>());
         }

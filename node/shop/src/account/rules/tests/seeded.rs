@@ -41,7 +41,7 @@ fn seeded_customer_has_a_balance_but_no_events() {
     for nobody in ["100000", "007", "+1", "ann"] {
         assert_eq!(rules.state(nobody), None, "{nobody}");
     }
-    assert_eq!(rules.states(), [], "seeded accounts are not stored");
+    assert!(rules.states().is_empty(), "seeded accounts are not stored");
     let events = send_order(&mut rules, placed("7", "o"));
     assert_eq!(events.iter().map(|event| event.seq).collect::<Vec<_>>(), [1]);
     assert_eq!(balance(&rules, "7"), Some(50 + i64::from(partition_of("7", 2))), "the seeded balance is kept");

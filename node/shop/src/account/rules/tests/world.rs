@@ -3,14 +3,17 @@ use super::*;
 use crate::{
     delivery::rules::Delivery, order::rules::Order, payment::rules::Payment, settings::Settings, stock::rules::Stock,
 };
-use corduroy::service::{Place, Service};
+use corduroy::{
+    service::{Place, Service},
+    testing::Keyed,
+};
 use corduroy_shop_proto::stock;
 use std::time::Duration;
 
 /// One partition of a service, and the events it has emitted with their keys.
 pub(crate) struct TestService<S: Service> {
     pub rules: Rules<S>,
-    pub log: Vec<(String, S::Event)>,
+    pub log: Vec<Keyed<S::Event>>,
 }
 
 impl<S: Service> TestService<S> {
@@ -34,7 +37,7 @@ impl<S: Service> TestService<S> {
 
     /// Processes the next event of another service. `false`: there is none.
     fn read<P: Service>(&mut self, peer: &TestService<P>, cursor: &mut usize) -> bool {
-        let Some((key, event)) = peer.log.get(*cursor) else { return false };
+        let Some(Keyed { key, value: event }) = peer.log.get(*cursor) else { return false };
         let thens = self.rules.receive_at(P::NAME, 0, *cursor as u64, key, event).expect("the event can be routed");
         *cursor += 1;
         self.record(&thens);
@@ -132,7 +135,7 @@ impl World {
 
     /// The events of a customer, in the order of the log.
     pub fn events(&self, customer: &str) -> Vec<pb::CustomerEvent> {
-        let of_this = |(_, event): &(String, pb::Event)| match &event.event {
+        let of_this = |Keyed { key: _, value: event }: &Keyed<pb::Event>| match &event.event {
             Some(Event::Customer(event)) if event.customer == customer => Some(event.clone()),
             _ => None,
         };

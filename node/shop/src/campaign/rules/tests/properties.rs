@@ -1,5 +1,6 @@
 //! Properties that hold for any sequence of commands.
 use super::*;
+use corduroy::testing::Keyed;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -51,7 +52,7 @@ fn step() -> impl Strategy<Value = Step> {
 struct Checked {
     rules: Rules<Campaign>,
     /// All emitted events, with their keys.
-    log: Vec<(String, pb::Event)>,
+    log: Vec<Keyed<pb::Event>>,
     /// Number of created campaigns and events.
     created: (u64, u64),
     /// Deleted campaigns (`false`) and events (`true`), by id.
@@ -122,7 +123,7 @@ impl Checked {
             let within = self.rules.state(&campaign_key(campaign)).expect("the campaign exists");
             assert!(within.start <= event.start && event.end <= within.end, "{event:?} in {within:?}");
             let member = self.rules.state(&format!("m/{campaign:020}/{key}"));
-            assert_eq!(member.as_ref(), Some(event));
+            assert_eq!(member.as_ref(), Some(*event));
         }
         for (_, entry) in campaigns.iter().chain(&events) {
             assert!(entry.start <= entry.end && !entry.name.is_empty(), "{entry:?}");
@@ -158,7 +159,7 @@ proptest! {
         let mut checked = Checked::new();
         steps.iter().for_each(|step| checked.take(step));
         let mut replayed = rules();
-        for (key, event) in &checked.log {
+        for Keyed { key, value: event } in &checked.log {
             replayed = replayed.given(key, std::slice::from_ref(event));
         }
         prop_assert_eq!(replayed.states(), checked.rules.states());

@@ -67,7 +67,7 @@ fn seed_over_many_orders_deletes_their_aliases_in_steps() {
     let listed: Vec<usize> = listed.collect();
     assert!(listed.len() == 2 && listed.iter().all(|keys| *keys <= 10_000), "{listed:?}");
     let states = shop.rules.states();
-    let aliases: Vec<&String> = states.iter().map(|(key, _)| key).filter(|key| key.contains('/')).collect();
+    let aliases: Vec<&String> = states.keys().filter(|key| key.contains('/')).collect();
     assert!(aliases.is_empty(), "{aliases:?}");
     assert_eq!((shop.order("999").status(), shop.order("999").gross), (Status::Open, 14));
     assert_eq!(shop.rules.timers(), 0);

@@ -8,6 +8,7 @@ use self::{
     participants::{Hold, Id, Participant},
 };
 use super::*;
+use corduroy::testing::Keyed;
 use proptest::prelude::*;
 use std::{collections::BTreeSet, time::Duration};
 
@@ -150,7 +151,7 @@ impl World {
                 (None, Err(refusal)) => assert_eq!(refusal.name(), "unknown-order", "a seed replaced the order"),
             }
         }
-        for (key, event) in then.keyed_events() {
+        for Keyed { key, value: event } in then.keyed_events() {
             let event = event.event.expect("a known event");
             self.check_event(&key, &event);
             self.log.push(event);

@@ -77,7 +77,7 @@ impl World {
             let alias = pb::State { state: Some(pb::state::State::Alias(key.to_owned())) };
             assert_eq!(self.rules.state(&ref_key(order.number)), Some(alias));
         }
-        let stored = self.rules.states().into_iter().map(|(key, _)| key).filter(|key| key.starts_with(DUE));
+        let stored = self.rules.states().into_keys().filter(|key| key.starts_with(DUE));
         assert_eq!(stored.collect::<BTreeSet<_>>(), due);
         // INV-4: no attempt was refused and confirmed.
         assert!(self.confirmed.values().all(|attempt| !self.refused.contains(attempt)));
