@@ -6,11 +6,12 @@ mod stopped_node;
 
 pub(crate) use stopped_node::{LaterBase, Overlap, READ_BYTES, StoppedNode};
 
+use self::stopped_node::UnreadableBase;
 use crate::{
     batch::Batch,
     cluster::{CLUSTER_TOPIC, Map, MapReplay},
     error::{LogError, OpenError},
-    id::PartitionId,
+    id::{LogId, PartitionId},
     partition::{
         checkpoint::Archive,
         fold::{Fold, FoldOptions},
@@ -43,14 +44,20 @@ pub struct Dump {
     written: u64,
     /// The fold over the entries that were read.
     fold: Fold,
-    /// The archive of the base and the next index in it, until it is read.
-    archive: Option<(Archive, u64)>,
+    /// The archive of the base, until it is read.
+    archive: Option<ArchiveCursor>,
     /// Why the log after that archive cannot be read.
-    damaged_base: Option<String>,
+    damaged_base: Option<UnreadableBase>,
     ready: VecDeque<Record>,
     overlap: Option<Overlap>,
     warnings: Vec<String>,
     failed: bool,
+}
+
+/// An archive, and how far it was read.
+struct ArchiveCursor {
+    archive: Archive,
+    next_index: u64,
 }
 
 impl fmt::Debug for Dump {
@@ -81,12 +88,13 @@ pub fn dump(disk: &Arc<dyn Disk>, dir: &Path, topic: &str, partition: u32, upto:
     let node = StoppedNode::open(disk, dir)?;
     let (partition, options) = locate(&node, topic, partition)?;
     let name = format!("{topic}/{}", partition.partition());
+
     let found = node.partition(partition);
-    let next_index = |last: Option<crate::id::LogId>| last.map_or(0, |id| id.index + 1);
     let written = next_index(found.and_then(|found| found.last));
     let committed = next_index(found.and_then(|found| found.committed)).min(written);
     let index = next_index(found.and_then(|found| found.purged));
     let end_index = if upto == DumpEnd::Committed { committed.max(index) } else { written };
+
     let warnings = node.wal.warning().into_iter().collect();
     let fold = Fold::new(options);
     let mut dump = Dump {
@@ -105,25 +113,13 @@ pub fn dump(disk: &Arc<dyn Disk>, dir: &Path, topic: &str, partition: u32, upto:
         warnings,
         failed: false,
     };
-    let base = dump.node.base(partition);
-    let is_named = base.as_ref().map_or(true, |base| base.as_ref().is_some_and(|base| base.archive.is_some()));
-    if is_named {
-        let archive = dump.node.checkpoints.archive(partition, index - 1).map_err(unreadable(&dump.name))?;
-        let is_missing = archive.is_none() && base.is_ok();
-        if is_missing {
-            return Err(unreadable(&dump.name)("the archive of its base is missing").into());
-        }
-        dump.archive = archive.map(|archive| (archive, 0));
-    }
-
-    match base {
-        Ok(Some(base)) => dump.fold = Fold::restore(&base, options).map_err(unreadable(&dump.name))?,
-        Ok(None) => {}
-        // The records in the archive come first.
-        Err(damage) if dump.archive.is_some() => dump.damaged_base = Some(damage),
-        Err(damage) => dump.skip_damage(index - 1, &damage)?,
-    }
+    dump.open_base()?;
     Ok(dump)
+}
+
+/// The index after `last`; 0 for an empty log.
+fn next_index(last: Option<LogId>) -> u64 {
+    last.map_or(0, |id| id.index + 1)
 }
 
 /// The partition's id and its fold options, according to the cluster map in the same directory.
@@ -136,11 +132,13 @@ fn locate(node: &StoppedNode, topic: &str, partition: u32) -> Result<(PartitionI
             Err(out_of_range.into())
         };
     }
+
     let map = cluster_map(node)?;
     let plan = map.topics.get(topic).ok_or_else(|| LogError::UnknownTopic(topic.into()))?;
     let count = plan.partitions.len() as u32;
     let out_of_range = || LogError::PartitionOutOfRange { topic: topic.into(), partition, count };
     let placed = plan.partitions.get(partition as usize).ok_or_else(out_of_range)?;
+
     let asked = node.wal.identity().node;
     if !placed.hosts.contains(&asked) {
         let partition = format!("{topic}/{partition}");
@@ -151,7 +149,7 @@ fn locate(node: &StoppedNode, topic: &str, partition: u32) -> Result<(PartitionI
 
 /// The cluster map after all entries of `_cluster/0`, committed or not: it is only used to find names.
 fn cluster_map(node: &StoppedNode) -> Result<Map, LogError> {
-    let newest = node.checkpoints_of(PartitionId::CLUSTER).next().map(|(_, checkpoint)| checkpoint);
+    let newest = node.checkpoints_of(PartitionId::CLUSTER).next().map(|checkpoint| checkpoint.state);
     let base = match newest {
         None => node.base(PartitionId::CLUSTER).map_err(unreadable("_cluster/0"))?,
         found => found,
@@ -159,6 +157,7 @@ fn cluster_map(node: &StoppedNode) -> Result<Map, LogError> {
     let replay = base.as_ref().map(MapReplay::from_base).transpose().map_err(unreadable("_cluster/0"))?;
     let mut replay = replay.unwrap_or_default();
     let mut index = base.and_then(|base| base.last).map_or(0, |last| last.index + 1);
+
     loop {
         let entries =
             node.wal.entries(PartitionId::CLUSTER, index..u64::MAX, READ_BYTES).map_err(unreadable("_cluster/0"))?;
@@ -183,21 +182,46 @@ impl Dump {
         &self.warnings
     }
 
+    /// Begins at the base of the log, if it has one: opens the archive of the base, and restores the fold.
+    fn open_base(&mut self) -> Result<(), LogError> {
+        let base = self.node.base(self.partition);
+        let may_have_archive =
+            base.as_ref().map_or(true, |base| base.as_ref().is_some_and(|base| base.archive.is_some()));
+        if may_have_archive {
+            let archive =
+                self.node.checkpoints.archive(self.partition, self.index - 1).map_err(unreadable(&self.name))?;
+            if archive.is_none() && base.is_ok() {
+                return Err(unreadable(&self.name)("the archive of its base is missing"));
+            }
+            self.archive = archive.map(|archive| ArchiveCursor { archive, next_index: 0 });
+        }
+
+        match base {
+            Ok(Some(base)) => self.fold = Fold::restore(&base, self.options).map_err(unreadable(&self.name))?,
+            Ok(None) => {}
+            // The records in the archive come first.
+            Err(damage) if self.archive.is_some() => self.damaged_base = Some(damage),
+            Err(damage) => self.skip_damage(self.index - 1, &damage.to_string())?,
+        }
+        Ok(())
+    }
+
     /// Continues after the entry at `index`, if that leaves out only trimmed records.
     fn skip_damage(&mut self, index: u64, damage: &str) -> Result<(), LogError> {
         let trimmed = self.node.last_trimmed(self.partition, self.options);
         let base = trimmed.and_then(|trimmed| self.node.base_after(self.partition, index, trimmed));
         let LaterBase { state, overlap } = base.ok_or(damage).map_err(unreadable(&self.name))?;
+
         self.fold = Fold::restore(&state, self.options).map_err(unreadable(&self.name))?;
-        self.index = self.fold.last.map_or(0, |last| last.index + 1);
+        self.index = next_index(self.fold.last);
         self.overlap = overlap;
         self.warnings.push(format!("skipped deleted records below offset {}: {damage}", self.fold.end));
         Ok(())
     }
 
-    fn read_archive(&mut self, archive: Archive, index: u64) -> Result<(), LogError> {
-        let entries = archive.read(index..u64::MAX, READ_BYTES).map_err(unreadable(&self.name))?;
-        self.archive = entries.last().map(|last| (archive, last.id.index + 1));
+    fn read_archive(&mut self, ArchiveCursor { archive, next_index }: ArchiveCursor) -> Result<(), LogError> {
+        let entries = archive.read(next_index..u64::MAX, READ_BYTES).map_err(unreadable(&self.name))?;
+        self.archive = entries.last().map(|last| ArchiveCursor { archive, next_index: last.id.index + 1 });
         for entry in entries {
             self.ready.extend(entry.batch.decode(entry.base).map_err(unreadable(&self.name))?);
         }
@@ -205,12 +229,13 @@ impl Dump {
     }
 
     fn read(&mut self) -> Result<(), LogError> {
-        if let Some((archive, index)) = self.archive.take() {
-            return self.read_archive(archive, index);
+        if let Some(cursor) = self.archive.take() {
+            return self.read_archive(cursor);
         }
         if let Some(damage) = self.damaged_base.take() {
             return Err(unreadable(&self.name)(damage));
         }
+
         let entries = match self.node.wal.entries(self.partition, self.index..self.end_index, READ_BYTES) {
             Ok(entries) => entries,
             Err(damage) => return self.skip_damage(self.index, &damage.to_string()),
@@ -218,6 +243,7 @@ impl Dump {
         if entries.is_empty() {
             return Err(unreadable(&self.name)(format!("entries {}..{} are missing", self.index, self.end_index)));
         }
+
         for mut entry in entries {
             self.overlap
                 .iter_mut()
@@ -244,6 +270,7 @@ impl Iterator for Dump {
             if let Some(record) = self.ready.pop_front() {
                 return Some(Ok(record));
             }
+
             let has_more = self.archive.is_some() || self.damaged_base.is_some() || self.index < self.end_index;
             if self.failed || !has_more {
                 return None;

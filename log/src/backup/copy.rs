@@ -8,14 +8,14 @@
 //! copies. So a restore can trust these commits, without comparing clocks.
 use super::{
     BackupError, Progress, failed,
-    file::{self, LogChain, LogFile, LogPart, LogReader},
+    file::{self, BlockError, LogChain, LogFile, LogPart, LogReader},
     manifest::{self, Manifest},
     source::read_map,
 };
 use crate::{
     cluster::{CLUSTER_TOPIC, Map},
     error::OpenError,
-    id::{ClusterId, PartitionId},
+    id::{ClusterId, NodeId, PartitionId},
     log::Log,
     partition::checkpoint::has_whole_history,
     wal::lock_offline,
@@ -60,7 +60,8 @@ impl BackupSource for Log {
 /// What a run of [`back_up`] leaves out and checks. The default: nothing.
 #[derive(Clone, Debug, Default)]
 pub struct BackupOptions {
-    /// Topics or partitions, such as `orders/2`, that are lost. Of these the backup keeps what it has. If that is damaged, the run is refused.
+    /// Topics or partitions, such as `orders/2`, that are lost. The backup keeps its earlier copies of them. If such a copy
+    /// is damaged, the run is refused.
     pub without: Vec<String>,
     /// The [digest](BackupSummary::digest) of the last run. Without it, a forged part of that backup can stay in this one.
     pub last_digest: Option<String>,
@@ -111,11 +112,13 @@ pub async fn back_up(
         OpenError::Locked(_) => BackupError::Refused(format!("another backup or a restore is using {}", dir.display())),
         error => error.into(),
     })?;
+
     let earlier = Manifest::read(disk.as_ref(), dir)?;
     if let Some(digest) = &options.last_digest {
         let missing = || BackupError::Refused(format!("{} has no backup that could have this digest", dir.display()));
         earlier.as_ref().ok_or_else(missing)?.check_digest(dir, digest)?;
     }
+
     let mut backup = Backup::open(source, disk, dir, earlier, progress)?;
     for pass in 1..=MAX_PASSES {
         let as_of = env.clock.now();
@@ -130,12 +133,13 @@ pub async fn back_up(
 }
 
 /// Marks an empty directory as that of a backup. Refuses one that has other files, because it is probably the
-/// wrong one. An empty file may be that for the output of this run.
+/// wrong one. Empty files are allowed, because the output of this run may be redirected to one.
 fn claim(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
     let names = disk.list(dir).map_err(failed("cannot list", dir))?;
     if names.iter().any(|name| name == manifest::FILE || name == manifest::SIDE_FILE) {
         return Ok(());
     }
+
     let is_empty = |name: &str| disk.open_read(&dir.join(name)).and_then(|file| file.len()).is_ok_and(|len| len == 0);
     if let Some(other) = names.iter().find(|name| *name != "lost+found" && !is_empty(name)) {
         let dir = dir.display();
@@ -143,6 +147,7 @@ fn claim(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
             "{dir} is no backup, and has other files, such as {other}: name an empty directory"
         )));
     }
+
     let mark = dir.join(manifest::SIDE_FILE);
     disk.create_new(&mark).and_then(|_| disk.sync_dir(dir)).map_err(failed("cannot create", &mark))
 }
@@ -179,7 +184,7 @@ struct Backup<'a> {
     serial: u64,
     /// This pass has copied no base and has missed no topic.
     is_stable: bool,
-    /// When this partition was begun, or its last part came.
+    /// When the work on the current partition began, or its last part arrived.
     advanced: Instant,
     new_bytes: u64,
     damaged: BTreeMap<PartitionId, DamagedCopy>,
@@ -211,6 +216,13 @@ impl From<BackupError> for Interruption {
     }
 }
 
+/// Another attempt may get a valid block.
+impl From<BlockError> for Interruption {
+    fn from(error: BlockError) -> Self {
+        Interruption::Retry(error.to_string())
+    }
+}
+
 impl<'a> Backup<'a> {
     /// Verifies the earlier backup, if there is one.
     fn open(
@@ -237,6 +249,7 @@ impl<'a> Backup<'a> {
             new_bytes: 0,
             damaged: BTreeMap::new(),
         };
+
         let files = earlier.map(|earlier| earlier.logs).unwrap_or_default();
         // An interrupted backup may have left files as large as the cluster.
         backup.remove_unnamed(&files)?;
@@ -253,7 +266,6 @@ impl<'a> Backup<'a> {
     /// Copies what is new. Returns whether the pass needed no base and missed no topic.
     async fn pass(&mut self, is_first: bool, without: &[String]) -> Result<bool, BackupError> {
         self.is_stable = true;
-        let is_named = |given: &String, name: &str| name == given || name.split('/').next() == Some(given);
         let is_skipped = |name: &str| without.iter().any(|given| is_named(given, name));
         let mut partitions = self.copy_map(is_first).await?;
         if let Some(unknown) = without.iter().find(|given| !partitions.values().any(|name| is_named(given, name))) {
@@ -271,6 +283,7 @@ impl<'a> Backup<'a> {
             // A consumer may have written to a topic that was created meanwhile.
             partitions = self.copy_map(is_first).await?;
         }
+
         for (id, name) in partitions {
             let is_skipped = is_skipped(&name);
             // A shorter copy may not fit the old ones of the skipped partitions.
@@ -291,6 +304,7 @@ impl<'a> Backup<'a> {
         let file = &self.copies.get(&PartitionId::CLUSTER).ok_or_else(no_map)?.file;
         let mut reader = LogReader::new(self.disk, self.dir, file);
         let map = read_map(&mut || reader.read(), &self.dir.join(file.file_name()))?.map;
+
         self.check_incarnation(&map)?;
         self.copies.retain(|id, _| *id == PartitionId::CLUSTER || map.plan_of(*id).is_some());
         Ok(map.partitions().map(|(id, topic, _)| (id, format!("{topic}/{}", id.partition()))).collect())
@@ -333,9 +347,11 @@ impl<'a> Backup<'a> {
             self.check_intact(id, name)?;
             return self.begin(id, name, None).await.map(|()| 0);
         }
+
         let (node, Part::End(end)) = self.read(id, 0, Wanted::End(true)).await? else { return Err(unexpected()) };
         self.check_cluster(&end)?;
         let Task::Copy { may_shorten } = task else { return Ok(end.next) };
+
         let held = self.copies.get(&id).map(|copy| copy.chain.first..copy.chain.next);
         let replaced = self.damaged.get(&id).map(|damaged| damaged.file.clone());
         if held.as_ref().is_some_and(|held| held.end > end.next)
@@ -343,6 +359,7 @@ impl<'a> Backup<'a> {
         {
             return Err(self.differs(name).into());
         }
+
         // A copy is started again if the cluster has purged entries that it lacks, or more than half of those it has.
         let is_usable = |held: std::ops::Range<u64>| {
             end.first <= if may_shorten { held.start.midpoint(held.end) } else { held.end }
@@ -351,6 +368,7 @@ impl<'a> Backup<'a> {
             self.copies.remove(&id);
             return Err(Interruption::Overtaken);
         }
+
         self.begin(id, name, (end.first > 0).then_some(node)).await?;
 
         // What is intact of a damaged file may be all that is left of an earlier log.
@@ -371,11 +389,12 @@ impl<'a> Backup<'a> {
         Ok(end.next)
     }
 
-    /// Creates a copy unless there is one, with the base of this node.
-    async fn begin(&mut self, id: PartitionId, name: &str, base_from: Option<u64>) -> Result<(), Interruption> {
+    /// Creates a copy unless there is one. `base_from`: the node whose base the copy begins with.
+    async fn begin(&mut self, id: PartitionId, name: &str, base_from: Option<NodeId>) -> Result<(), Interruption> {
         if self.copies.contains_key(&id) {
             return Ok(());
         }
+
         let (mut copy, path, file) = loop {
             self.serial += 1;
             let copy = LogCopy { file: LogFile::new(name, id, self.serial), chain: LogChain::default() };
@@ -385,11 +404,13 @@ impl<'a> Backup<'a> {
                 created => break (copy, path.clone(), created.map_err(failed("cannot create", &path))?),
             }
         };
-        // Synced, so that the next run recognizes what a power cut leaves of it.
+
+        // Sync the first line, so that the next run recognizes what a power cut leaves of the file.
         let line = file::first_line(&copy.file.file_name());
         file.write_all_at(0, &[line.as_bytes()])
             .and_then(|()| file.sync_all())
             .map_err(failed("cannot write", &path))?;
+
         while let Some(node) = base_from
             && copy.chain.first == 0
         {
@@ -397,32 +418,35 @@ impl<'a> Backup<'a> {
             let wanted = Wanted::BaseOffset(copy.chain.base_offset());
             let (_, Part::Base(chunk)) = self.read(id, node, wanted).await? else { return Err(unexpected()) };
             let content = chunk.encode_to_vec();
-            if let Some(base) = copy.chain.add(&LogPart::Base(chunk)).map_err(Interruption::Retry)? {
+            if let Some(base) = copy.chain.add(&LogPart::Base(chunk))? {
                 self.check_listener(name, &base)?;
             }
-            copy.file.append(&*file, (file::BASE, &content), &copy.chain).map_err(failed("cannot write", &path))?;
+            copy.file.append(&*file, file::BASE, &content, &copy.chain).map_err(failed("cannot write", &path))?;
             self.count(content.len());
         }
+
         self.copies.insert(id, copy);
         self.unsynced.insert(id);
         Ok(())
     }
 
-    async fn copy_entries(&mut self, id: PartitionId, node: u64, to: u64) -> Result<(), Interruption> {
+    async fn copy_entries(&mut self, id: PartitionId, node: NodeId, to: u64) -> Result<(), Interruption> {
         let LogFile { bytes, next: mut from, .. } = self.copies[&id].file;
         if from >= to {
             return Ok(());
         }
+
         let path = self.dir.join(self.copies[&id].file.file_name());
         let file = self.disk.open(&path).map_err(failed("cannot open", &path))?;
         file.truncate(bytes).map_err(failed("cannot write", &path))?;
         self.unsynced.insert(id);
+
         while from < to {
             let wanted = Wanted::Entries(pb::EntryRange { from, to });
             let (_, Part::Entries(content)) = self.read(id, node, wanted).await? else { return Err(unexpected()) };
             let copy = self.copies.get_mut(&id).expect("the caller has added it");
-            copy.chain = add_entries(copy.chain.clone(), &content).map_err(Interruption::Retry)?;
-            copy.file.append(&*file, (file::ENTRIES, &content), &copy.chain).map_err(failed("cannot write", &path))?;
+            copy.chain = add_entries(copy.chain.clone(), &content)?;
+            copy.file.append(&*file, file::ENTRIES, &content, &copy.chain).map_err(failed("cannot write", &path))?;
             from = copy.chain.next;
             self.count(content.len());
         }
@@ -430,7 +454,7 @@ impl<'a> Backup<'a> {
     }
 
     /// Sends a request. Returns the node that has the replica, and the part.
-    async fn read(&mut self, id: PartitionId, node: u64, wanted: Wanted) -> Result<(u64, Part), Interruption> {
+    async fn read(&mut self, id: PartitionId, node: NodeId, wanted: Wanted) -> Result<(NodeId, Part), Interruption> {
         let response = self.source.read(ReadReplicaRequest { partition: id.0, node, part: Some(wanted) }).await?;
         match response.part.ok_or_else(unexpected)? {
             Part::Retry(why) => Err(Interruption::Retry(why)),
@@ -454,8 +478,8 @@ impl<'a> Backup<'a> {
         )))
     }
 
-    /// Refuses to replace a backup that can be restored with one that may not. A restore ends each listener of a skipped partition early,
-    /// and then their listeners, but it cannot end a log before its base.
+    /// Refuses to replace a backup that can be restored with one that may not. A restore ends each listener of a skipped
+    /// partition early, and then the listeners of those, but it cannot end a log before its base.
     fn check_listener(&self, name: &str, base: &pb::PartitionSnapshot) -> Result<(), BackupError> {
         let is_listener = base.decisions.as_ref().is_some_and(|decisions| !decisions.sources.is_empty());
         if self.is_partial && is_listener && !self.earlier.is_empty() && !has_whole_history(base) {
@@ -504,6 +528,7 @@ impl<'a> Backup<'a> {
             let path = self.dir.join(copy.file.file_name());
             self.disk.open(&path).and_then(|file| file.sync_all()).map_err(failed("cannot write", &path))?;
         }
+
         let cluster = self.cluster.expect("a node has answered");
         let manifest = Manifest {
             cluster,
@@ -513,6 +538,7 @@ impl<'a> Backup<'a> {
         };
         manifest.write(self.disk.as_ref(), self.dir)?;
         self.remove_unnamed(&manifest.logs)?;
+
         let partitions = || manifest.logs.iter().filter(|file| file.id() != PartitionId::CLUSTER);
         Ok(BackupSummary {
             cluster,
@@ -541,7 +567,12 @@ impl<'a> Backup<'a> {
     }
 }
 
-fn add_entries(mut chain: LogChain, content: &Bytes) -> Result<LogChain, String> {
+/// Whether `given` names the partition `name`, or its topic.
+fn is_named(given: &str, name: &str) -> bool {
+    name == given || name.split('/').next() == Some(given)
+}
+
+fn add_entries(mut chain: LogChain, content: &Bytes) -> Result<LogChain, BlockError> {
     chain.add(&LogPart::decode(file::ENTRIES, content.clone())?).map(|_| chain)
 }
 

@@ -68,13 +68,14 @@ pub(super) fn take_trim(batch: &mut Batch) -> Option<Offset> {
             highest = highest.max(Some(std::mem::take(offset)));
         }
     }
+
     if highest.is_some() {
         *batch = seal_cursors(&changes, batch.time()).with_time_confirmed(batch.is_time_confirmed());
     }
     highest
 }
 
-/// Lets no commit of a batch advance its cursor, because the copies may lack what its consumer had written by then. The
+/// Keeps the commits of a batch from advancing their cursors, because the copies may lack what the consumers had written. The
 /// commits stay for their fences. `offset_of` returns the offset of a cursor.
 pub(super) fn hold_cursors(batch: &mut Batch, offset_of: impl Fn(&str) -> Offset) {
     let mut changes = batch.cursor_changes();
@@ -83,6 +84,7 @@ pub(super) fn hold_cursors(batch: &mut Batch, offset_of: impl Fn(&str) -> Offset
             *offset = offset_of(name).min(*offset);
         }
     }
+
     if !changes.is_empty() {
         *batch = seal_cursors(&changes, batch.time()).with_time_confirmed(batch.is_time_confirmed());
     }

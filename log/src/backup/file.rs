@@ -1,12 +1,13 @@
-//! The file with the log of one partition: a line with its name, and blocks with the chunks of its base, if it has one, and then with its entries.
+//! The file with the log of one partition: a line with the name of the file, then blocks with the chunks of the base, if
+//! there is one, and then blocks with the entries.
 //!
 //! ```text
 //!   block:  CRC32C u32 │ length u32 │ kind u8 │ content        the checksum covers all that follows it
 //! ```
 use super::{BackupError, damaged, failed};
 use crate::{
-    content::decode_exact,
-    id::PartitionId,
+    content::{ContentError, decode_exact},
+    id::{LogId, PartitionId},
     partition::checkpoint::snapshot_bytes,
     raft,
     wal::{LogHash, WalEntry, log_hash},
@@ -17,6 +18,7 @@ use corduroy_proto::v1 as pb;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use std::{
+    error::Error,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -26,8 +28,46 @@ const HEADER_LEN: usize = 9;
 pub(super) const BASE: u8 = 1;
 /// A block with an encoded `EntryList`.
 pub(super) const ENTRIES: u8 = 2;
-/// A longer block is damaged: it came in one message.
+/// A longer block is damaged, because each block came in one message.
 const MAX_BLOCK: u64 = 64 << 20;
+
+/// Why a block is invalid, or does not continue the blocks before it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BlockError {
+    #[error("the file has {len} bytes, expected {expected}")]
+    FileTooShort { len: u64, expected: u64 },
+    #[error("a block has an invalid length of {0} bytes")]
+    Length(u64),
+    #[error("the checksum of a block does not match")]
+    Checksum,
+    #[error("unknown kind of block {0}")]
+    UnknownKind(u8),
+    #[error("{0}")]
+    Undecodable(Box<dyn Error + Send + Sync>),
+    #[error("a block has no entries")]
+    NoEntries,
+    #[error("expected entry {expected} or the rest of the base, found entry {found}")]
+    UnexpectedEntry { expected: u64, found: LogId },
+    #[error("unexpected chunk at byte {0} of a base")]
+    UnexpectedChunk(u64),
+    #[error("invalid base: {0}")]
+    InvalidBase(ContentError),
+    /// The base lacks the named field.
+    #[error("the base has no {0}")]
+    IncompleteBase(&'static str),
+}
+
+impl BlockError {
+    fn undecodable(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        BlockError::Undecodable(error.into())
+    }
+}
+
+/// A block whose checksum matches.
+struct Block {
+    kind: u8,
+    content: Bytes,
+}
 
 /// A piece of a partition's log. All chunks of the base come before the first entry.
 #[derive(Debug)]
@@ -38,15 +78,15 @@ pub(super) enum LogPart {
 
 impl LogPart {
     /// Decodes the content of a block, and verifies the checksums of its entries.
-    pub(super) fn decode(kind: u8, content: Bytes) -> Result<Self, String> {
+    pub(super) fn decode(kind: u8, content: Bytes) -> Result<Self, BlockError> {
         match kind {
-            BASE => pb::SnapshotChunk::decode(content).map(LogPart::Base).map_err(|error| error.to_string()),
+            BASE => pb::SnapshotChunk::decode(content).map(LogPart::Base).map_err(BlockError::undecodable),
             ENTRIES => {
-                let entries = pb::EntryList::decode(content).map_err(|error| error.to_string())?.entries.into_iter();
+                let entries = pb::EntryList::decode(content).map_err(BlockError::undecodable)?.entries.into_iter();
                 let entries: Result<_, _> = entries.map(raft::wal_entry_from_wire).collect();
-                entries.map(LogPart::Entries).map_err(|error| error.to_string())
+                entries.map(LogPart::Entries).map_err(BlockError::undecodable)
             }
-            _ => Err(format!("unknown kind of block {kind}")),
+            _ => Err(BlockError::UnknownKind(kind)),
         }
     }
 }
@@ -66,28 +106,30 @@ pub(super) struct LogChain {
 
 impl LogChain {
     /// Adds a part. Returns the state of the base after its last chunk.
-    pub(super) fn add(&mut self, part: &LogPart) -> Result<Option<pb::PartitionSnapshot>, String> {
+    pub(super) fn add(&mut self, part: &LogPart) -> Result<Option<pb::PartitionSnapshot>, BlockError> {
         match part {
             LogPart::Base(chunk) => self.add_chunk(chunk),
-            LogPart::Entries(entries) if entries.is_empty() => Err("a block has no entries".into()),
+            LogPart::Entries(entries) if entries.is_empty() => Err(BlockError::NoEntries),
             LogPart::Entries(entries) => entries.iter().try_for_each(|entry| self.add_entry(entry)).map(|()| None),
         }
     }
 
-    fn add_entry(&mut self, WalEntry { id, crc, .. }: &WalEntry) -> Result<(), String> {
+    fn add_entry(&mut self, WalEntry { id, crc, .. }: &WalEntry) -> Result<(), BlockError> {
         if self.expected.is_some() || id.index != self.next {
-            return Err(format!("expected entry {} or the rest of the base, found entry {id}", self.next));
+            return Err(BlockError::UnexpectedEntry { expected: self.next, found: *id });
         }
-        (self.next, self.hash) = (id.index.saturating_add(1), log_hash(&self.hash, id.index, id.term, *crc));
+        self.next = id.index.saturating_add(1);
+        self.hash = log_hash(&self.hash, id.index, id.term, *crc);
         Ok(())
     }
 
-    fn add_chunk(&mut self, chunk: &pb::SnapshotChunk) -> Result<Option<pb::PartitionSnapshot>, String> {
+    fn add_chunk(&mut self, chunk: &pb::SnapshotChunk) -> Result<Option<pb::PartitionSnapshot>, BlockError> {
         let mut header = pb::SnapshotChunk { data: Bytes::new(), ..chunk.clone() };
         let is_next = self.expected.take().map_or(chunk.offset == 0 && self.next == 0, |expected| expected == header);
         if !is_next || chunk.data.is_empty() {
-            return Err(format!("unexpected chunk at byte {} of a base", chunk.offset));
+            return Err(BlockError::UnexpectedChunk(chunk.offset));
         }
+
         if chunk.offset < chunk.state_bytes {
             self.state.extend_from_slice(&chunk.data);
         }
@@ -96,11 +138,12 @@ impl LogChain {
             self.expected = Some(header);
             return Ok(None);
         }
+
         let state = decode_exact::<pb::PartitionSnapshot>(Bytes::from(std::mem::take(&mut self.state)));
-        let state = state.map_err(|error| format!("invalid base: {error}"))?;
-        self.first = state.last.ok_or("the base has no last entry")?.index.saturating_add(1);
+        let state = state.map_err(BlockError::InvalidBase)?;
+        self.first = state.last.ok_or(BlockError::IncompleteBase("last entry"))?.index.saturating_add(1);
         self.next = self.first;
-        self.hash = state.log_hash[..].try_into().map_err(|_| "the base has no log hash")?;
+        self.hash = state.log_hash[..].try_into().map_err(|_| BlockError::IncompleteBase("log hash"))?;
         Ok(Some(state))
     }
 
@@ -131,20 +174,17 @@ pub(super) struct LogFile {
     pub digest: String,
     /// The entries below this index were committed before the last pass began to copy.
     pub cursors_end: u64,
-    /// The last run was asked not to copy it.
+    /// The last run was asked not to copy this partition.
     pub is_skipped: bool,
 }
 
 impl LogFile {
     /// A file without blocks.
     pub(super) fn new(name: &str, id: PartitionId, serial: u64) -> Self {
-        let name = name.to_owned();
-        let topic_id = id.topic();
-        let partition = id.partition();
         let file = LogFile {
-            name,
-            topic_id,
-            partition,
+            name: name.to_owned(),
+            topic_id: id.topic(),
+            partition: id.partition(),
             serial,
             bytes: 0,
             first: 0,
@@ -165,11 +205,12 @@ impl LogFile {
         format!("{}-{}.{}.log", self.topic_id, self.partition, self.serial)
     }
 
-    /// Appends a block. `chain` must have it already.
+    /// Appends a block, which the caller must have added to `chain` already.
     pub(super) fn append(
         &mut self,
         file: &dyn DiskFile,
-        (kind, content): (u8, &[u8]),
+        kind: u8,
+        content: &[u8],
         chain: &LogChain,
     ) -> std::io::Result<()> {
         let mut header = [0; HEADER_LEN];
@@ -177,15 +218,19 @@ impl LogFile {
         header[8] = kind;
         let crc = block_crc(&header, content);
         header[..4].copy_from_slice(&crc.to_le_bytes());
+
         file.write_all_at(self.bytes, &[&header, content])?;
+
         self.digest = chain_digest(&self.digest, &header, content);
         self.bytes += (HEADER_LEN + content.len()) as u64;
-        (self.first, self.next, self.log_hash) = (chain.first, chain.next, hex(&chain.hash));
+        self.first = chain.first;
+        self.next = chain.next;
+        self.log_hash = hex(&chain.hash);
         Ok(())
     }
 }
 
-/// What a file begins with. It has the name, so that a copy which somebody has made is not taken for a leftover.
+/// The first line of a file. It has the file name, so that a copy under another name is not taken for a leftover.
 pub(super) fn first_line(name: &str) -> String {
     format!("corduroy backup {name}\n")
 }
@@ -256,28 +301,37 @@ impl LogReader {
             }
             self.offset = first_line(&name).len() as u64;
         }
-        let (LogChain { first, next, hash, expected: chunk, .. }, expected) = (&self.chain, &self.expected);
-        if self.offset >= expected.bytes {
-            let is_equal = (*first, *next, &hex(hash)) == (expected.first, expected.next, &expected.log_hash)
-                && self.digest == expected.digest;
+
+        if self.offset >= self.expected.bytes {
             let differs = "it does not end with the entry, the log hash and the digest that backup.toml says";
-            return if is_equal && chunk.is_none() { Ok(None) } else { Err(damaged(&self.path)(differs)) };
+            return if self.ends_as_expected() { Ok(None) } else { Err(damaged(&self.path)(differs)) };
         }
+
         let offset = self.offset;
         let block = self.read_block().map_err(failed("cannot read", &self.path))?;
-        let part = block.and_then(|(kind, content)| LogPart::decode(kind, content));
+        let part = block.and_then(|Block { kind, content }| LogPart::decode(kind, content));
         let part = part.and_then(|part| self.chain.add(&part).map(|_| part));
         part.map(Some).map_err(|why| damaged(&self.path)(format!("at byte {offset}: {why}")))
     }
 
-    /// The kind and the content of the next block. The inner error says what is wrong with it.
-    fn read_block(&mut self) -> std::io::Result<Result<(u8, Bytes), String>> {
+    /// Whether the blocks that were read are those that the manifest describes, without an incomplete base.
+    fn ends_as_expected(&self) -> bool {
+        let LogReader { chain, expected, digest, .. } = self;
+        chain.first == expected.first
+            && chain.next == expected.next
+            && hex(&chain.hash) == expected.log_hash
+            && *digest == expected.digest
+            && chain.expected.is_none()
+    }
+
+    /// Reads the next block. The outer error is one of the disk.
+    fn read_block(&mut self) -> std::io::Result<Result<Block, BlockError>> {
         let file = self.disk.open_read(&self.path)?;
         let len = file.len()?;
         let begin = self.offset + HEADER_LEN as u64;
-        let too_short = || Ok(Err(format!("the file has {len} bytes, expected {}", self.expected.bytes)));
+        let too_short = BlockError::FileTooShort { len, expected: self.expected.bytes };
         if len < begin {
-            return too_short();
+            return Ok(Err(too_short));
         }
 
         let mut header = [0; HEADER_LEN];
@@ -285,19 +339,20 @@ impl LogReader {
         let [a, b, c, d, e, f, g, h, kind] = header;
         let size = u64::from(u32::from_le_bytes([e, f, g, h]));
         if size > MAX_BLOCK || begin + size > self.expected.bytes {
-            return Ok(Err(format!("a block has an invalid length of {size} bytes")));
+            return Ok(Err(BlockError::Length(size)));
         }
         if len < begin + size {
-            return too_short();
+            return Ok(Err(too_short));
         }
 
         let mut content = vec![0; size as usize];
         file.read_exact_at(begin, &mut content)?;
         if block_crc(&header, &content) != u32::from_le_bytes([a, b, c, d]) {
-            return Ok(Err("the checksum of a block does not match".into()));
+            return Ok(Err(BlockError::Checksum));
         }
+
         self.offset = begin + size;
         self.digest = chain_digest(&self.digest, &header, &content);
-        Ok(Ok((kind, content.into())))
+        Ok(Ok(Block { kind, content: content.into() }))
     }
 }

@@ -3,7 +3,7 @@ use super::{BackupError, damaged, failed, file::LogFile};
 use crate::{id::ClusterId, world::Disk};
 use corduroy_proto::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
+use std::{io, path::Path};
 
 pub(super) const FILE: &str = "backup.toml";
 /// The next manifest. It also marks a directory whose first backup is not complete.
@@ -16,7 +16,7 @@ const MAX_LEN: u64 = 64 << 20;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Manifest {
     pub cluster: ClusterId,
-    /// The incarnation of a node, in hexadecimal. A cluster that begins again with the same id does not know it.
+    /// The incarnation of one node, in hexadecimal. A cluster that starts again with the same id has no such node.
     pub incarnation: String,
     pub as_of: Timestamp,
     pub logs: Vec<LogFile>,
@@ -45,12 +45,9 @@ impl Manifest {
         if !disk.exists(&path).map_err(failed("cannot look for", &path))? {
             return Ok(None);
         }
-        let read = || {
-            let file = disk.open_read(&path)?;
-            let mut bytes = vec![0; file.len()?.min(MAX_LEN) as usize];
-            file.read_exact_at(0, &mut bytes).map(|()| bytes)
-        };
-        let text = String::from_utf8(read().map_err(failed("cannot read", &path))?).map_err(damaged(&path))?;
+
+        let bytes = read_file(disk, &path).map_err(failed("cannot read", &path))?;
+        let text = String::from_utf8(bytes).map_err(damaged(&path))?;
         let VersionToml { version } = toml::from_str(&text).map_err(damaged(&path))?;
         if version != VERSION {
             let path = path.display();
@@ -58,6 +55,7 @@ impl Manifest {
                 "{path} has version {version}, which this build does not know: use the build that wrote it"
             )));
         }
+
         let ManifestToml { cluster, incarnation, as_of, logs, .. } = toml::from_str(&text).map_err(damaged(&path))?;
         let as_of: jiff::Timestamp = as_of.parse().map_err(damaged(&path))?;
         let as_of = Timestamp(as_of.as_microsecond().try_into().map_err(damaged(&path))?);
@@ -72,6 +70,7 @@ impl Manifest {
             texts.iter().for_each(|text| _ = hasher.update(blake3::hash(text.as_bytes()).as_bytes()));
             numbers.iter().for_each(|number| _ = hasher.update(&number.to_le_bytes()));
         };
+
         add(&[&cluster.to_string(), incarnation], &[as_of.0]);
         for LogFile {
             name,
@@ -90,10 +89,11 @@ impl Manifest {
             add(&[name, log_hash, digest], &[(*topic_id).into(), (*partition).into(), *serial]);
             add(&[], &[*bytes, *first, *next, *cursors_end, (*is_skipped).into()]);
         }
+
         hasher.finalize().to_string()
     }
 
-    /// Refuses a manifest with another digest. The error does not have that one, or people would copy it from there.
+    /// Refuses a manifest with another digest. The error omits the actual digest, or people would copy it from there.
     pub(super) fn check_digest(&self, dir: &Path, expected: &str) -> Result<(), BackupError> {
         let why = "does not have this digest: it was changed, or the digest is that of another run";
         let is_equal = self.digest().eq_ignore_ascii_case(expected);
@@ -102,7 +102,6 @@ impl Manifest {
 
     /// Replaces the manifest of a directory. Durable when it returns.
     pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
-        let (path, side) = (dir.join(FILE), dir.join(SIDE_FILE));
         let as_of = jiff::Timestamp::from_microsecond(self.as_of.0 as i64).unwrap_or_default().to_string();
         let toml = ManifestToml {
             version: VERSION,
@@ -111,19 +110,31 @@ impl Manifest {
             as_of,
             logs: self.logs.clone(),
         };
-        let write = || {
-            let text = toml::to_string(&toml).map_err(std::io::Error::other)?;
-            if disk.exists(&side)? {
-                disk.remove_file(&side)?;
-            }
-            let file = disk.create_new(&side)?;
-            file.write_all_at(0, &[text.as_bytes()])?;
-            file.sync_all()?;
-            // The names of new files must be durable before the manifest that needs them.
-            disk.sync_dir(dir)?;
-            disk.rename(&side, &path)?;
-            disk.sync_dir(dir)
-        };
-        write().map_err(failed("cannot write", &path))
+        replace_file(disk, dir, &toml).map_err(failed("cannot write", &dir.join(FILE)))
     }
+}
+
+/// Reads a file, but at most [`MAX_LEN`] bytes.
+fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
+    let file = disk.open_read(path)?;
+    let mut bytes = vec![0; file.len()?.min(MAX_LEN) as usize];
+    file.read_exact_at(0, &mut bytes).map(|()| bytes)
+}
+
+/// Writes a manifest under the side name, and renames it.
+fn replace_file(disk: &dyn Disk, dir: &Path, manifest: &ManifestToml) -> io::Result<()> {
+    let text = toml::to_string(manifest).map_err(io::Error::other)?;
+    let side = dir.join(SIDE_FILE);
+    if disk.exists(&side)? {
+        disk.remove_file(&side)?;
+    }
+
+    let file = disk.create_new(&side)?;
+    file.write_all_at(0, &[text.as_bytes()])?;
+    file.sync_all()?;
+
+    // The names of new files must be durable before the manifest that needs them.
+    disk.sync_dir(dir)?;
+    disk.rename(&side, &dir.join(FILE))?;
+    disk.sync_dir(dir)
 }

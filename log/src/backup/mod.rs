@@ -41,7 +41,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Is called with the number of bytes that were just read from the cluster, or written to the new data directory.
+/// A callback that gets the number of bytes that were just read from the cluster, or written to the new data directory.
 pub type Progress<'a> = &'a mut (dyn FnMut(u64) + Send);
 
 /// Why a backup or a restore failed. An earlier backup in the same directory is still complete.

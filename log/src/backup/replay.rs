@@ -27,12 +27,13 @@ impl BackupReplay {
     /// Opens the backup in `dir`. `scratch` is an empty directory with space for the state of one partition.
     ///
     /// # Errors
-    /// It is no complete backup, or its cluster map cannot be read.
+    /// `dir` has no complete backup, or its cluster map cannot be read.
     pub fn open(disk: &Arc<dyn Disk>, dir: &Path, scratch: &Path) -> Result<Self, BackupError> {
         let source = OpenSource::open(disk, &RestoreSource::Backup(dir.into()))?;
         let log = source.log(PartitionId::CLUSTER, FoldOptions::default(), |_| true);
         let mut log = log.ok_or("it has no cluster map").map_err(damaged(dir))?;
         let map = read_map(&mut log.read, &log.path)?.map;
+
         let owner = Owner { cluster: source.cluster(), node: 0, incarnation: [0; 16] };
         Ok(BackupReplay {
             source,
@@ -47,7 +48,8 @@ impl BackupReplay {
         all.filter(|(topic, _)| self.map.topics[*topic].service.as_deref() == Some(topic))
     }
 
-    /// Applies the base and the entries of one of these partitions, until `has_failed`. `Ok(Err(_))`: why the machine cannot begin.
+    /// Applies the base and the entries of one of the [partitions](Self::partitions), until `has_failed` returns true.
+    /// `Ok(Err(_))`: why the machine cannot begin.
     ///
     /// # Errors
     /// The backup is damaged, or the base cannot be written.
@@ -62,9 +64,11 @@ impl BackupReplay {
         let Some(mut log) = self.source.log(id, options, |_| true).filter(|log| !log.is_skipped) else {
             return Ok(Err("the backup was made without this partition".into()));
         };
+
         let applied = AppliedState::new(options, Some(machine));
-        // Without the machine, whose refusal would halt the process.
+        // The receiver has no machine, because a refusal of the machine would halt the process.
         let receiver = Arc::new(AppliedState::new(options, None));
+
         while !has_failed()
             && let Some(part) = (log.read)()?
         {
@@ -86,11 +90,12 @@ impl BackupReplay {
                 }
             }
         }
+
         self.checkpoints.forget(id).await.map(Ok).map_err(failed("cannot remove the base of", &log.path))
     }
 }
 
-/// Applies the history in the archive of a base. Without that, it installs the stored state.
+/// Applies the history in the archive of a base. If the base lacks a part of its history, installs the stored state.
 fn begin(applied: &AppliedState, base: ReceivedSnapshot, has_failed: &dyn Fn() -> bool) -> Result<(), SnapshotError> {
     match base.archive.filter(|_| has_whole_history(&base.state)) {
         Some(archive) => applied.rebuild(&base.state, &mut archive.entries_from(0).take_while(|_| !has_failed())),

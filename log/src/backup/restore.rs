@@ -54,8 +54,8 @@ pub struct RestoreRequest {
     pub cluster: ClusterId,
     /// Topics to leave out. They are deleted in the new cluster.
     pub without: Vec<String>,
-    /// Ends a log before damage that the source has no intact copy of, with a warning. Otherwise that is an error. A service whose base
-    /// is damaged keeps its state, and loses its first events.
+    /// Ends a log before damage that the source has no intact copy of, with a warning. Otherwise such damage is an error. A
+    /// service whose base is damaged keeps its state, and loses its first events.
     pub truncate_damaged: bool,
     /// The limits of the new node, for the size of its files.
     pub limits: Limits,
@@ -64,9 +64,9 @@ pub struct RestoreRequest {
 /// A restored data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreSummary {
-    /// The cluster that it was restored from.
+    /// The cluster that the directory was restored from.
     pub old_cluster: ClusterId,
-    /// It has everything that was acknowledged before this time. `None`: it was restored from data directories.
+    /// The directory has everything that was acknowledged before this time. `None`: the source was data directories.
     pub as_of: Option<Timestamp>,
     /// The only node of the new cluster. Start it with [`Config::joined()`], and let further nodes join it.
     pub node: JoinedNode,
@@ -96,6 +96,7 @@ pub async fn restore(
     let dir = &request.dir;
     let cluster = request.cluster;
     refuse_used(disk.as_ref(), dir)?;
+
     let source = OpenSource::open(disk, &request.source)?;
     request.digest.iter().try_for_each(|digest| source.verify(digest))?;
     let old_cluster = source.cluster();
@@ -104,29 +105,14 @@ pub async fn restore(
             "{cluster} is the id of the old cluster. The new one needs another id and key, so that old nodes cannot reach it"
         )));
     }
-    let map_log = || {
-        let missing = || BackupError::Refused("there is no cluster map to restore".into());
-        source.log(PartitionId::CLUSTER, FoldOptions::default(), |_| true).ok_or_else(missing)
-    };
-    let mut log = map_log()?;
-    let replay = read_map(&mut log.read, &log.path)?;
-    let (last_node, mut map) = (replay.last_node(), replay.map);
-    let no_id_left = || BackupError::Refused(format!("the cluster has had node {last_node}, and no higher id is left"));
-    let node_id = last_node.checked_add(1).ok_or_else(no_id_left)?;
-    let mut deleted = Vec::new();
-    for topic in &request.without {
-        let unknown = || BackupError::Refused(format!("there is no topic named {topic:?} to leave out"));
-        let topic_id = map.topics.remove(topic).ok_or_else(unknown)?.id;
-        deleted.push(Event::TopicDeleted(pb::TopicDeleted { name: topic.clone(), topic_id, ..Default::default() }));
-    }
+
+    let NewMap { map, last_node, node_id, deleted } = NewMap::read(&source, &request.without)?;
     let mut logs = find_logs(&source, &map)?;
-    logs.push((PartitionId::CLUSTER, CLUSTER_TOPIC, map_log()?));
+    logs.push(FoundLog { id: PartitionId::CLUSTER, topic: CLUSTER_TOPIC, source: map_log(&source)? });
+
     disk.create_dir_all(dir).map_err(failed("cannot create", dir))?;
-    check_space(
-        disk.as_ref(),
-        dir,
-        source.restored_bytes().saturating_add(request.limits.segment_bytes.saturating_mul(2)),
-    )?;
+    let needed = source.restored_bytes().saturating_add(request.limits.segment_bytes.saturating_mul(2));
+    check_space(disk.as_ref(), dir, needed)?;
 
     let node = JoinedNode { id: node_id, incarnation: env.rng.next_id(), nodes: Vec::new() };
     let (mut identity, _lock) = Identity::open(disk.as_ref(), dir, cluster, node.id, node.incarnation)?;
@@ -134,11 +120,8 @@ pub async fn restore(
     let owner = Owner { cluster, node: node.id, incarnation: node.incarnation };
     let checkpoints = Checkpoints::open(disk.clone(), dir, owner, Halter::new(OnHalt::stop_log()))?;
     let wal = Wal::open(disk, WalOptions { hot_tail_bytes: 0, supply: None, ..wal_options(&config) })?;
-    let replica = |(id, topic, source): (PartitionId, &str, SourceLog)| {
-        let options = map.topics.get(topic).map(|plan| plan.options()).unwrap_or_default();
-        Replica::new(format!("{topic}/{}", id.partition()), source, wal.partition(id), options)
-    };
-    let replicas = Vec::from_iter(logs.into_iter().map(replica));
+
+    let replicas = Vec::from_iter(logs.into_iter().map(|log| Replica::new(log, &map, &wal)));
     let truncate_damaged = request.truncate_damaged && request.digest.is_none();
     let writer = Writer {
         disk,
@@ -153,13 +136,53 @@ pub async fn restore(
     let written = writer.run(replicas, &deleted, &node, env.clock.now()).await;
     checkpoints.close().await;
     wal.close().await;
-    let (left_out, mut warnings) = written?;
+    let WriteSummary { left_out, mut warnings } = written?;
+
     warnings.extend(source.warnings());
     warnings.extend(credentials_warning(&map));
     identity.set_joined(disk.as_ref(), dir).map_err(failed("cannot write the identity in", dir))?;
     let topics = map.topics.len() as u32;
     let partitions = map.partitions().count() as u32;
     Ok(RestoreSummary { old_cluster, as_of: source.as_of(), node, topics, partitions, left_out, warnings })
+}
+
+/// The map of the new cluster, before `ClusterRestored`.
+struct NewMap {
+    /// The old map without the topics that are left out.
+    map: Map,
+    /// The highest node id of the old cluster.
+    last_node: NodeId,
+    /// The id of the first node of the new cluster.
+    node_id: NodeId,
+    /// The events that delete the topics that are left out.
+    deleted: Vec<Event>,
+}
+
+impl NewMap {
+    /// Reads the map of a source, and removes the topics `without`.
+    fn read(source: &OpenSource, without: &[String]) -> Result<Self, BackupError> {
+        let mut log = map_log(source)?;
+        let replay = read_map(&mut log.read, &log.path)?;
+        let last_node = replay.last_node();
+        let no_id_left =
+            || BackupError::Refused(format!("the cluster has had node {last_node}, and no higher id is left"));
+        let node_id = last_node.checked_add(1).ok_or_else(no_id_left)?;
+
+        let mut map = replay.map;
+        let mut deleted = Vec::new();
+        for topic in without {
+            let unknown = || BackupError::Refused(format!("there is no topic named {topic:?} to leave out"));
+            let topic_id = map.topics.remove(topic).ok_or_else(unknown)?.id;
+            deleted.push(Event::TopicDeleted(pb::TopicDeleted { name: topic.clone(), topic_id, ..Default::default() }));
+        }
+        Ok(NewMap { map, last_node, node_id, deleted })
+    }
+}
+
+/// Opens the log of `_cluster/0` at its beginning.
+fn map_log(source: &OpenSource) -> Result<SourceLog, BackupError> {
+    let missing = || BackupError::Refused("there is no cluster map to restore".into());
+    source.log(PartitionId::CLUSTER, FoldOptions::default(), |_| true).ok_or_else(missing)
 }
 
 /// Names the credentials that the restore revokes.
@@ -192,19 +215,27 @@ fn check_space(disk: &dyn Disk, dir: &Path, needed: u64) -> Result<(), BackupErr
     }
 }
 
-/// The logs of all partitions of the map, each with its id and its topic.
-fn find_logs<'a>(source: &OpenSource, map: &'a Map) -> Result<Vec<(PartitionId, &'a str, SourceLog)>, BackupError> {
+/// A partition, and its log in the source.
+struct FoundLog<'a> {
+    id: PartitionId,
+    topic: &'a str,
+    source: SourceLog,
+}
+
+/// The logs of all partitions of the map.
+fn find_logs<'a>(source: &OpenSource, map: &'a Map) -> Result<Vec<FoundLog<'a>>, BackupError> {
     let mut logs = Vec::new();
     let mut missing = BTreeMap::<&str, BTreeSet<NodeId>>::new();
     for (id, topic, plan) in map.partitions() {
         match source.log(id, map.topics[topic].options(), |node| plan.replicas.contains(&node)) {
-            Some(log) => logs.push((id, topic, log)),
+            Some(log) => logs.push(FoundLog { id, topic, source: log }),
             None => missing.entry(topic).or_default().extend(&plan.replicas),
         }
     }
     if missing.is_empty() {
         return Ok(logs);
     }
+
     let missing: Vec<String> = missing.iter().map(|(topic, nodes)| format!("{topic} (on nodes {nodes:?})")).collect();
     Err(BackupError::Refused(format!(
         "partitions of these topics are missing: {}. Add the directories of other nodes, or leave the topics out with \
@@ -226,27 +257,28 @@ struct Replica {
     applied: Arc<AppliedState>,
     /// The highest trim that was taken out.
     trim: Offset,
-    /// The damage before which it was ended.
+    /// The damage before which the log was ended.
     damage: Option<String>,
     /// The damage that has cost a service its first events.
     lost_history: Option<String>,
-    /// The archive that is read in the place of its base.
+    /// The archive that is read instead of the base.
     unpacked: Option<UnpackedArchive>,
-    /// The state from that base on. Only it has the cursors, because an archive has no commits.
+    /// The state from that base on. Only this state has the cursors, because an archive has no commits.
     after_base: Option<AppliedState>,
     /// The cursors of the newest checkpoint of a log that was salvaged.
     cursors: Vec<pb::CursorState>,
 }
 
 impl Replica {
-    fn new(name: String, source: SourceLog, log: PartitionLog, options: FoldOptions) -> Self {
+    fn new(FoundLog { id, topic, source }: FoundLog<'_>, map: &Map, wal: &Wal) -> Self {
+        let options = map.topics.get(topic).map(|plan| plan.options()).unwrap_or_default();
         let applied = Arc::new(AppliedState::new(options, None));
         Replica {
-            name,
+            name: format!("{topic}/{}", id.partition()),
             source,
             waiting: VecDeque::new(),
             is_complete: false,
-            log,
+            log: wal.partition(id),
             options,
             applied,
             trim: 0,
@@ -258,10 +290,11 @@ impl Replica {
         }
     }
 
-    /// Applies the next entry, and returns it as it must be written. `None`: it waits, or none was read.
+    /// Applies the next entry, and returns it as it must be written. `None`: the entry must wait, or none was read.
     fn replay(&mut self, cut: &Cut) -> Result<Option<WalEntry>, String> {
         let Some(mut entry) = self.waiting.front().cloned() else { return Ok(None) };
         let after_base = self.after_base.as_ref().filter(|state| state.next_index() == entry.id.index);
+
         match entry.kind {
             EntryKind::Blank => drop(self.applied.apply_empty(entry.id, entry.crc)),
             EntryKind::Membership if !cut.allows_member(raft::last_member(&entry.payload)?) => return Ok(None),
@@ -271,15 +304,19 @@ impl Replica {
                 if !cut.allows(&batch) {
                     return Ok(None);
                 }
+
                 self.trim = self.trim.max(take_trim(&mut batch).unwrap_or_default());
                 if self.source.cursors_end.is_some_and(|end| entry.id.index >= end) {
                     let state = after_base.unwrap_or(&self.applied);
                     hold_cursors(&mut batch, |name| state.cursor(name).map_or(0, |cursor| cursor.offset));
                 }
+
                 self.applied.apply(entry.id, &batch);
-                (entry.payload, entry.crc) = (batch.bytes().clone(), batch.crc());
+                entry.payload = batch.bytes().clone();
+                entry.crc = batch.crc();
             }
         }
+
         if let Some(state) = after_base {
             state.apply_stored(entry.clone()).map_err(|error| error.to_string())?;
         }
@@ -301,9 +338,14 @@ impl Replica {
             Err(error @ BackupError::Damaged { .. }) if truncate_damaged => {
                 let damage = Some(error.to_string());
                 match salvage.and_then(|salvage| salvage()) {
-                    Some(Salvaged::State(read)) => (self.source.read, self.lost_history) = (read, damage),
+                    Some(Salvaged::State(read)) => {
+                        self.source.read = read;
+                        self.lost_history = damage;
+                    }
                     Some(Salvaged::Records { read, cursors }) => {
-                        (self.source.read, self.cursors, self.damage) = (read, cursors, damage);
+                        self.source.read = read;
+                        self.cursors = cursors;
+                        self.damage = damage;
                     }
                     None => {
                         self.damage = damage;
@@ -320,7 +362,7 @@ impl Replica {
         }
     }
 
-    /// Reads the archive of a base in its place, so that the log can end at any entry.
+    /// Switches to reading the archive of a base instead of the base, so that the log can end at any entry.
     fn unpack(&mut self, ReceivedSnapshot { state, archive, .. }: ReceivedSnapshot) -> Result<(), BackupError> {
         let last = CheckpointSummary::of(&state).last;
         self.unpacked = archive.map(|archive| UnpackedArchive { archive, next: 0, last });
@@ -332,16 +374,21 @@ impl Replica {
 
     /// Commits for the cursors that the written entries do not set.
     fn missing_commits(&self) -> Vec<CursorChange> {
-        let commit = |name: &str, offset: Offset, fence, metadata: &str| CursorChange::Commit {
+        let unpacked = self.after_base.iter().flat_map(AppliedState::cursors);
+        let unpacked = unpacked.map(|(name, at)| self.commit(&name, at.offset, at.fence, &at.metadata));
+        let salvaged = self.cursors.iter().map(|at| self.commit(&at.name, at.offset, at.fence, &at.metadata));
+        unpacked.chain(salvaged).collect()
+    }
+
+    /// A commit that sets a cursor to `offset`, but not beyond the end of the log.
+    fn commit(&self, name: &str, offset: Offset, fence: u64, metadata: &str) -> CursorChange {
+        CursorChange::Commit {
             name: name.into(),
             offset: offset.min(self.applied.end()),
             fence,
             metadata: metadata.into(),
             stamp: None,
-        };
-        let unpacked = self.after_base.iter().flat_map(AppliedState::cursors);
-        let unpacked = unpacked.map(|(name, at)| commit(&name, at.offset, at.fence, &at.metadata));
-        unpacked.chain(self.cursors.iter().map(|at| commit(&at.name, at.offset, at.fence, &at.metadata))).collect()
+        }
     }
 
     /// Counts the entries that are left out. This also verifies the rest of the source.
@@ -356,7 +403,7 @@ impl Replica {
         Ok(rest as u64)
     }
 
-    /// Says that it lacks records from before the time of the source.
+    /// A warning if the log lacks records from before the time of the source.
     fn warning(&self) -> Option<String> {
         let why = self.damage.as_deref().or(self.source.is_skipped.then_some("the backup was made without it"))?;
         Some(format!(
@@ -366,9 +413,11 @@ impl Replica {
         ))
     }
 
-    /// Says that a service lacks its first events.
+    /// A warning if a service lacks its first events.
     fn history_warning(&self) -> Option<String> {
-        let (name, start, why) = (&self.name, self.applied.start(), self.lost_history.as_ref()?);
+        let why = self.lost_history.as_ref()?;
+        let name = &self.name;
+        let start = self.applied.start();
         Some(format!(
             "{name} has its state, but lacks its events before offset {start}, and the answers to their commands: {why}"
         ))
@@ -381,19 +430,24 @@ fn cut_warnings(replicas: &[Replica], rests: &[u64]) -> Vec<String> {
         return Vec::new();
     }
 
-    let warning = |(replica, rest): (&Replica, &u64)| {
-        let name = &replica.name;
-        let end = replica.applied.end();
-        format!(
-            "{name} ends at offset {end}, where a log that it depends on ends. Its {rest} later entries are left out"
-        )
-    };
-    replicas.iter().zip(rests).filter(|(_, rest)| **rest > 0).map(warning).collect()
+    replicas
+        .iter()
+        .zip(rests)
+        .filter(|(_, rest)| **rest > 0)
+        .map(|(replica, rest)| cut_warning(replica, *rest))
+        .collect()
+}
+
+fn cut_warning(replica: &Replica, rest: u64) -> String {
+    let name = &replica.name;
+    let end = replica.applied.end();
+    format!("{name} ends at offset {end}, where a log that it depends on ends. Its {rest} later entries are left out")
 }
 
 /// Names the topics with cursors, unless the source is a backup with all records that their consumers had written.
 fn cursor_warning(replicas: &[Replica]) -> Option<String> {
     replicas.iter().find(|replica| replica.source.cursors_end.is_none() || replica.warning().is_some())?;
+
     let with_cursors = replicas
         .iter()
         .filter(|replica| !(replica.applied.cursors().is_empty() && replica.missing_commits().is_empty()));
@@ -420,24 +474,36 @@ struct Writer<'a> {
     progress: Progress<'a>,
 }
 
+/// The result of writing all replicas.
+struct WriteSummary {
+    /// Number of entries that were left out.
+    left_out: u64,
+    warnings: Vec<String>,
+}
+
 impl Writer<'_> {
-    /// Returns the number of entries that were left out, and warnings. `_cluster/0` must be the last replica.
+    /// Writes all replicas up to the cut, and makes `node` their only member. `_cluster/0` must be the last replica.
     async fn run(
         mut self,
         mut replicas: Vec<Replica>,
         deleted: &[Event],
         node: &JoinedNode,
         now: Timestamp,
-    ) -> Result<(u64, Vec<String>), BackupError> {
+    ) -> Result<WriteSummary, BackupError> {
+        let last = replicas.last().map(|replica| replica.log.id());
+        assert_eq!(last, Some(PartitionId::CLUSTER), "the cluster map must be the last replica");
+
         let mut has_advanced = true;
         while std::mem::take(&mut has_advanced) {
             for replica in replicas.iter_mut().filter(|replica| !replica.is_complete) {
                 has_advanced |= self.advance(replica).await?;
             }
         }
+
         let rests = replicas.iter_mut().map(|replica| replica.count_rest(self.truncate_damaged));
         let rests = rests.collect::<Result<Vec<u64>, _>>()?;
         self.check_bases(&replicas)?;
+
         let listeners = Listener::all(&replicas);
         let latest = replicas.iter().map(|replica| replica.applied.time()).max().unwrap_or_default();
         let time = now.max(Timestamp(latest.0.saturating_add(1)));
@@ -445,14 +511,16 @@ impl Writer<'_> {
             let id = replica.log.id();
             let own = listeners.iter().filter(|listener| listener.source.log.id() == id);
             let offset = own.map(|listener| listener.read).fold(replica.trim, Offset::min);
-            // Even without a trim, because the batch sets the log time.
+            // Write the batch even if it trims nothing, because it sets the log time.
             let trim = seal_cursors(&[CursorChange::trim(offset)], time);
+
             let events = (id == PartitionId::CLUSTER).then(|| map_events(&replicas, &self.cut, deleted, node, time));
             let commits = replica.missing_commits();
             let commits = commits.chunks(COMMITS_PER_BATCH).map(|commits| seal_cursors(commits, time));
             let batches = [trim].into_iter().chain(commits).chain(events.transpose()?);
-            // Their time is from one clock, so no record may begin to age by it.
+            // The time of these batches is from one clock, so no record may begin to age by it.
             let batches = batches.map(|batch| batch.with_time_confirmed(false)).collect();
+
             let no_term_left = || BackupError::Refused(format!("partition {id} has the highest possible term"));
             let term = replica.applied.term().checked_add(1).ok_or_else(no_term_left)?;
             let finished = raft::become_sole_member(&replica.log, node.id, term, batches).await;
@@ -461,9 +529,11 @@ impl Writer<'_> {
                 self.checkpoints.forget(id).await.map_err(failed("cannot remove a base from", self.dir))?;
             }
         }
+
         let losses = replicas.iter().flat_map(|replica| [replica.history_warning(), replica.warning()]).flatten();
         let warnings = losses.chain(cut_warnings(&replicas, &rests)).chain(cursor_warning(&replicas));
-        Ok((rests.iter().sum(), warnings.chain(listeners.iter().filter_map(Listener::warning)).collect()))
+        let warnings = warnings.chain(listeners.iter().filter_map(Listener::warning)).collect();
+        Ok(WriteSummary { left_out: rests.iter().sum(), warnings })
     }
 
     /// Writes a replica until an entry must wait. Returns whether anything was written.
@@ -478,10 +548,12 @@ impl Writer<'_> {
                 }
                 entries.push(entry);
             }
+
             self.write(&replica.log, entries).await?;
             if !replica.waiting.is_empty() || replica.is_complete {
                 return Ok(replica.applied.next_index() > before);
             }
+
             match replica.read(self.truncate_damaged)? {
                 Some(LogPart::Base(chunk)) => self.write_base(replica, chunk).await?,
                 Some(LogPart::Entries(entries)) => replica.waiting = entries.into(),
@@ -494,10 +566,12 @@ impl Writer<'_> {
         if entries.is_empty() {
             return Ok(());
         }
+
         let bytes = entries.iter().map(|entry| (HEADER_LEN + entry.payload.len()) as u64).sum();
         (self.progress)(bytes);
         self.unflushed += bytes;
-        // An error stops the writer, so the next flush has it, too.
+
+        // An error stops the writer of the WAL, so the next flush reports it, too.
         log.append(entries, Box::new(drop));
         if self.unflushed > MAX_UNFLUSHED {
             self.unflushed = 0;
@@ -560,6 +634,7 @@ impl<'a> Listener<'a> {
             listener.applied.source_offsets().into_iter().map(move |(source, _)| (service, source.topic()))
         };
         let listens: BTreeSet<(u32, u32)> = replicas.iter().flat_map(topics_read).collect();
+
         let mut all = Vec::new();
         for listener in replicas {
             for source in replicas.iter().filter(|source| listens.contains(&(topic(listener), topic(source)))) {
@@ -573,10 +648,12 @@ impl<'a> Listener<'a> {
         all
     }
 
-    /// Says that its next record is deleted. That is no error, because a service keeps its offsets of topics that it
-    /// does not listen to any more.
+    /// A warning if the next record that the listener would read is deleted. That is no error, because a service keeps its
+    /// offsets of topics that it does not listen to any more.
     fn warning(&self) -> Option<String> {
-        let (Listener { name, read, .. }, source, start) = (self, &self.source.name, self.source.applied.start());
+        let Listener { name, read, .. } = self;
+        let source = &self.source.name;
+        let start = self.source.applied.start();
         (*read < start).then(|| {
             format!(
                 "{source} begins at offset {start}, and {name} has read up to {read}: it cannot continue if it still \
@@ -593,7 +670,7 @@ fn too_far_apart(ahead: &str, behind: &str) -> BackupError {
     ))
 }
 
-/// The batch that makes the map that of the new cluster.
+/// The batch that turns the old cluster map into that of the new cluster.
 fn map_events(
     replicas: &[Replica],
     cut: &Cut,
@@ -606,6 +683,7 @@ fn map_events(
     let ends = replicas.iter().map(|replica| end(replica.log.id())).filter(|end| end.offset > 0).collect();
     let restored =
         pb::ClusterRestored { node: node.id, incarnation: node.incarnation.to_vec().into(), time: time.0, ends };
+
     let events = deleted.iter().cloned().chain([Event::ClusterRestored(restored)]);
     let record = |event| NewRecord::new(pb::ClusterEvent { event: Some(event) }.encode_to_vec());
     let batch = Batch::encode(&events.map(record).collect::<Vec<_>>(), &Limits::default(), time);

@@ -21,6 +21,7 @@ impl Log {
     pub async fn read_replica(&self, request: ReadReplicaRequest) -> ReadReplicaResponse {
         let answer = |part| ReadReplicaResponse { node: self.node(), part: Some(part) };
         let id = PartitionId(request.partition);
+
         // This node may not know a new topic yet.
         if self.replicas_of(id).is_none()
             && let Err(error) = self.controller().refresh_map().await
@@ -28,8 +29,10 @@ impl Log {
             return answer(Part::Retry(error.to_string()));
         }
         let Some(mut nodes) = self.replicas_of(id) else { return answer(Part::Deleted(true)) };
+
         nodes.retain(|node| request.node == 0 || *node == request.node);
         nodes.sort_by_key(|node| *node != self.node());
+
         let mut reasons = Vec::new();
         for node in nodes {
             match self.read_replica_at(node, request).await {
@@ -54,6 +57,7 @@ impl Log {
             let partition = partition.ok_or_else(|| format!("it is not open on node {node}"))?;
             return Ok(partition.read_replica(request.part).await);
         }
+
         let link = self.peers().bulk(node).ok_or_else(|| format!("node {node} is not connected"))?;
         match link.request(id, peer_request::Body::ReadReplica(request), self.timing().read_timeout).await {
             Ok(peer_response::Body::ReadReplica(response)) => Ok(response),
@@ -65,7 +69,7 @@ impl Log {
     /// Whether this cluster was restored, and not [resumed](Log::resume_cluster) since. While it is held, no retention deletes
     /// records, and services execute nothing. Reads, appends and commits work.
     ///
-    /// A node that has a replica of a topic knows of the hold. It may learn of its end a moment late.
+    /// A node that has a replica of a topic knows of the hold. It may learn of the end of the hold a moment late.
     pub fn is_held(&self) -> bool {
         self.controller().map.get().is_held
     }
@@ -91,6 +95,7 @@ impl Log {
         if !self.is_held() {
             return Ok(false);
         }
+
         let now = self.time();
         let time = now.latest.unwrap_or(now.estimate).0;
         self.change_map(Event::ClusterResumed(ClusterResumed { time })).await.map(|()| true)
@@ -102,13 +107,14 @@ impl Log {
     }
 
     /// When this cluster was restored from another one, oldest first. Restored records have an earlier log time, and new
-    /// ones have no earlier one.
+    /// records have no earlier one.
     pub fn restore_times(&self) -> Vec<Timestamp> {
         self.controller().map.get().restores.iter().map(|restore| Timestamp(restore.time)).collect()
     }
 
     /// The lowest end of a partition at a restore after `since`. `None`: there was no such restore. A reader that has kept
-    /// its offset elsewhere since then must go back to it: from there on, this cluster has other records than the old one.
+    /// its offset elsewhere since then must go back to that end: from there on, this cluster has other records than the old
+    /// one.
     pub fn restored_end(&self, partition: PartitionId, since: Timestamp) -> Option<Offset> {
         lowest_end(&self.controller().map.get().restores, partition, since)
     }
@@ -129,7 +135,7 @@ impl Log {
         Ok(map.restores.last().map_or(0, |restore| restore.time))
     }
 
-    /// Checks that a reader can continue at the offset that it has stored with this [`Log::restore_id`]. If so, it
+    /// Checks that a reader can continue at the offset that it has stored with this [`Log::restore_id`]. If so, the reader
     /// stores the current id from then on.
     ///
     /// # Errors
@@ -139,12 +145,14 @@ impl Log {
         if self.restore_id()? == restore_id {
             return Ok(());
         }
+
         let map = self.controller().map.get();
         let id = match map.topics.get(topic) {
             Some(plan) => PartitionId::new(plan.id, partition),
             None if topic == CLUSTER_TOPIC => PartitionId::CLUSTER,
             None => return Err(LogError::UnknownTopic(topic.into())),
         };
+
         let is_known = restore_id == 0 || map.restores.iter().any(|restore| restore.time == restore_id);
         let end = lowest_end(&map.restores, id, Timestamp(restore_id));
         // An unknown restore has created another cluster, which may have no record in common with this one.
@@ -155,8 +163,10 @@ impl Log {
 
 /// As [`Log::restored_end`].
 fn lowest_end(restores: &[ClusterRestored], partition: PartitionId, since: Timestamp) -> Option<Offset> {
-    let end = |restore: &ClusterRestored| {
-        restore.ends.iter().find(|end| end.partition == partition.0).map_or(0, |end| end.offset)
-    };
-    restores.iter().filter(|restore| restore.time > since.0).map(end).min()
+    restores.iter().filter(|restore| restore.time > since.0).map(|restore| end_at_restore(restore, partition)).min()
+}
+
+/// The end of a partition at a restore; 0 if it had no records.
+fn end_at_restore(restore: &ClusterRestored, partition: PartitionId) -> Offset {
+    restore.ends.iter().find(|end| end.partition == partition.0).map_or(0, |end| end.offset)
 }

@@ -20,7 +20,7 @@ use std::{
     sync::Arc,
 };
 
-/// What a cluster is restored from. It is not changed.
+/// What a cluster is restored from. A restore does not change its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestoreSource {
     /// A directory that [`back_up`](super::back_up) has written.
@@ -42,14 +42,14 @@ pub(super) struct SourceLog {
     pub salvage: Option<Box<dyn FnOnce() -> Option<Salvaged> + Send + Sync>>,
     /// Entries below this index are known to be committed.
     pub committed: u64,
-    /// Cursor commits from this index on may be ahead of the other logs. `None`: any of them may be.
+    /// Cursor commits from this index on may be ahead of the other logs. `None`: any commit may be.
     pub cursors_end: Option<u64>,
-    /// The last run of the backup has not copied it.
+    /// The last run of the backup has not copied this log.
     pub is_skipped: bool,
 }
 
 impl SourceLog {
-    /// Whether it is known to reach as far as all bases of its source need.
+    /// Whether this log is known to reach as far as all bases in the source need.
     pub(super) fn is_current(&self) -> bool {
         self.cursors_end.is_some() && !self.is_skipped
     }
@@ -78,17 +78,15 @@ impl OpenSource {
     }
 
     fn open_backup(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, BackupError> {
-        let missing = || {
-            let path = dir.join(manifest::FILE);
-            BackupError::Refused(format!("{} is no complete backup: {} is missing", dir.display(), path.display()))
-        };
-        Manifest::read(disk.as_ref(), dir)?.ok_or_else(missing)?;
+        // Check for a manifest first, so that no lock file is created in a foreign directory.
+        read_manifest(disk.as_ref(), dir)?;
         let lock = match lock_offline(disk.as_ref(), dir) {
             // The directory may be read-only. Then no backup is being written to it, either.
             Err(crate::error::OpenError::Io { .. }) => None,
             locked => locked?,
         };
-        let manifest = Manifest::read(disk.as_ref(), dir)?.ok_or_else(missing)?;
+
+        let manifest = read_manifest(disk.as_ref(), dir)?;
         Ok(OpenSource::Backup { disk: disk.clone(), dir: dir.to_owned(), manifest, _lock: lock })
     }
 
@@ -109,6 +107,7 @@ impl OpenSource {
             }
             nodes.push(Arc::new(node));
         }
+
         match nodes.is_empty() {
             true => Err(BackupError::Refused("name at least one data directory".into())),
             false => Ok(OpenSource::Nodes(nodes)),
@@ -183,12 +182,20 @@ impl OpenSource {
             OpenSource::Nodes(nodes) => {
                 let replicas = nodes.iter().filter(|node| is_replica(node.wal.identity().node));
                 let replicas = replicas.filter_map(|node| Some((node, node.replica(id)?)));
-                // As in an election.
+                // Choose the newest log, as an election does.
                 let (node, replica) = replicas.max_by_key(|(_, replica)| (replica.last, replica.committed))?;
                 Some(node.clone().log(replica, options, nodes.clone()))
             }
         }
     }
+}
+
+/// Reads the manifest of a backup. Refuses a directory without one.
+fn read_manifest(disk: &dyn Disk, dir: &Path) -> Result<Manifest, BackupError> {
+    Manifest::read(disk, dir)?.ok_or_else(|| {
+        let path = dir.join(manifest::FILE);
+        BackupError::Refused(format!("{} is no complete backup: {} is missing", dir.display(), path.display()))
+    })
 }
 
 impl StoppedNode {
@@ -210,11 +217,14 @@ impl StoppedNode {
     /// `all`: the nodes whose archives may have blocks that are damaged here.
     fn base_image(&self, id: PartitionId, all: &[Arc<Self>]) -> Result<Option<BaseImage>, String> {
         let Some(purged) = self.purged(id) else { return Ok(None) };
-        let repaired = || {
-            let archives = all.iter().filter_map(|node| node.checkpoints.archive(id, node.purged(id)?.index).ok()?);
-            self.checkpoints.repaired_image(id, purged.index, &Vec::from_iter(archives))
-        };
-        self.checkpoints.image(id, purged.index).or_else(|error| repaired().ok_or(error)).map(Some)
+        let image = self.checkpoints.image(id, purged.index);
+        image.or_else(|error| self.repaired_image(id, purged, all).ok_or(error)).map(Some)
+    }
+
+    /// The base that ends at `purged`, with the damaged blocks of its archive taken from the archives of `all`.
+    fn repaired_image(&self, id: PartitionId, purged: LogId, all: &[Arc<Self>]) -> Option<BaseImage> {
+        let archives = all.iter().filter_map(|node| node.checkpoints.archive(id, node.purged(id)?.index).ok()?);
+        self.checkpoints.repaired_image(id, purged.index, &Vec::from_iter(archives))
     }
 
     fn purged(&self, id: PartitionId) -> Option<LogId> {
@@ -235,6 +245,7 @@ impl StoppedNode {
             overlap: None,
             next: None,
         };
+
         SourceLog {
             path,
             read: reader().into_read(),
@@ -251,7 +262,7 @@ struct ReplicaReader {
     node: Arc<StoppedNode>,
     /// All nodes of the source. Another one may have an entry that is damaged here.
     all: Vec<Arc<StoppedNode>>,
-    /// The node that has given the base. It also has the entries between that and this replica's log.
+    /// The other node whose base is used. That node also has the entries between its base and this replica's log.
     donor: Option<Arc<StoppedNode>>,
     replica: OfflinePartition,
     /// The base, while it is being read.
@@ -268,10 +279,14 @@ impl ReplicaReader {
         Box::new(move || self.read().map_err(damaged(&self.node.dir)))
     }
 
-    /// A service keeps its state, because that is worth more than its first events, and other services have read them already.
+    /// Finds what is left of a log whose base is damaged. A service keeps its state, because that is worth more than its
+    /// first events, which other services have read already.
     fn salvage(self) -> Option<Salvaged> {
-        let (node, id, purged) = (self.node.clone(), self.replica.id, self.replica.purged?);
-        let checkpoints = Vec::from_iter(node.checkpoints_of(id).map(|(_, state)| state));
+        let node = self.node.clone();
+        let id = self.replica.id;
+        let purged = self.replica.purged?;
+        let checkpoints = Vec::from_iter(node.checkpoints_of(id).map(|checkpoint| checkpoint.state));
+
         let of_service = checkpoints.iter().rev().filter(|state| !state.machine.is_empty() || state.table.is_some());
         if let Some(base) = of_service.cloned().find_map(|state| node.checkpoints.image_without_records(id, state)) {
             let next = Some(base.index() + 1);
@@ -286,6 +301,7 @@ impl ReplicaReader {
             fold: Some(pb::PartitionFold { start_offset: first.base, end_offset: first.base, ..Default::default() }),
             ..Default::default()
         });
+
         let mut unpacked = UnpackedArchive { archive, next: first.id.index, last: purged };
         let read = move || {
             let part = match base.take() {
@@ -294,6 +310,7 @@ impl ReplicaReader {
             };
             part.map_err(damaged(&node.dir))
         };
+
         let cursors = checkpoints.into_iter().next().map(|newest| newest.cursors).unwrap_or_default();
         Some(Salvaged::Records { read: Box::new(read), cursors })
     }
@@ -303,16 +320,19 @@ impl ReplicaReader {
             self.base = self.choose_base()?;
         }
         let next = *self.next.get_or_insert(self.base.as_ref().map_or(0, |base| base.index() + 1));
+
         self.base.take_if(|base| self.base_offset >= base.len());
         if let Some(base) = &self.base {
             let chunk = base.chunk(self.base_offset).map_err(|error| error.to_string())?;
             self.base_offset += chunk.data.len() as u64;
             return Ok(Some(LogPart::Base(chunk)));
         }
+
         let mut entries = self.entries(next)?;
         if let Some(overlap) = &mut self.overlap {
             entries.iter_mut().try_for_each(|entry| overlap.rewrite(entry)).map_err(|error| error.to_string())?;
         }
+
         let Some(last) = entries.last() else { return Ok(None) };
         self.next = Some(last.id.index + 1);
         Ok(Some(LogPart::Entries(entries)))
@@ -324,17 +344,21 @@ impl ReplicaReader {
         let node = self.node.clone();
         let own = node.base_image(id, &self.all);
         let trimmed = node.last_trimmed(id, self.options);
+
         // Only the result of the map's events is needed.
-        let map =
-            (id == PartitionId::CLUSTER).then(|| node.checkpoints_of(id).next()).flatten().map(|(index, _)| index);
+        let map = (id == PartitionId::CLUSTER).then(|| node.checkpoints_of(id).next()).flatten();
+        let map = map.map(|checkpoint| checkpoint.index);
         let purged_anywhere = self.all.iter().filter_map(|other| Some(other.replica(id)?.purged?.index)).max();
         let unneeded = trimmed.map(|trimmed| trimmed.index).max(map).max(purged_anywhere);
+
+        // Find the last damaged entry among those that another base could replace.
         let mut damaged = purged.filter(|_| own.is_err()).map(|purged| purged.index);
         let mut next = self.first_index();
         while Some(next) <= unneeded {
             let entries = self.entries(next).inspect_err(|_| damaged = Some(next));
             next += entries.map_or(1, |entries| entries.len().max(1) as u64);
         }
+
         let Some(damaged) = damaged else { return own };
         if let Some(index) = map.filter(|index| *index >= damaged) {
             return node.checkpoints.image(id, index).map(Some);
@@ -343,6 +367,7 @@ impl ReplicaReader {
             self.donor = Some(donor);
             return Ok(base);
         }
+
         match trimmed.and_then(|trimmed| node.base_after(id, damaged, trimmed)) {
             Some(LaterBase { state, overlap: None }) => {
                 state.last.map(|last| node.checkpoints.image(id, last.index)).transpose()
@@ -371,25 +396,31 @@ impl ReplicaReader {
 
     /// Reads some entries. Fails if no node has the first one intact.
     fn entries(&self, first: u64) -> Result<Vec<WalEntry>, String> {
+        if self.replica.last.is_none_or(|last| last.index < first) {
+            return Ok(Vec::new());
+        }
+
         let (wal, end) = match &self.donor {
             Some(donor) if first < self.first_index() => (&donor.wal, self.first_index()),
             _ => (&self.node.wal, u64::MAX),
         };
         let id = self.replica.id;
-        let intact_copy = || {
-            self.all.iter().find_map(|node| {
-                let entry =
-                    node.wal.entries(id, first..first + 1, 1).ok()?.pop().filter(|entry| entry.id.index == first)?;
-                // The terms of the entries in a lost file are unknown.
-                let is_committed = || Some(entry.id) <= node.partition(id).and_then(|found| found.committed);
-                (Some(entry.id) == wal.log_id(id, first) || is_committed()).then_some(entry)
-            })
-        };
-        if self.replica.last.is_none_or(|last| last.index < first) {
-            return Ok(Vec::new());
-        }
-        let entries = wal.entries(id, first..end, READ_BYTES);
-        entries.or_else(|error| intact_copy().map(|entry| vec![entry]).ok_or(error.to_string()))
+        wal.entries(id, first..end, READ_BYTES).or_else(|error| {
+            let copy = self.find_intact_copy(first, wal.log_id(id, first));
+            copy.map(|entry| vec![entry]).ok_or(error.to_string())
+        })
+    }
+
+    /// Searches all nodes for the entry at `index`. A copy counts if it has the id `expected`, or is committed.
+    fn find_intact_copy(&self, index: u64, expected: Option<LogId>) -> Option<WalEntry> {
+        let id = self.replica.id;
+        self.all.iter().find_map(|node| {
+            let entry =
+                node.wal.entries(id, index..index + 1, 1).ok()?.pop().filter(|entry| entry.id.index == index)?;
+            // The terms of the entries in a lost file are unknown.
+            let is_committed = || Some(entry.id) <= node.partition(id).and_then(|found| found.committed);
+            (Some(entry.id) == expected || is_committed()).then_some(entry)
+        })
     }
 }
 
@@ -400,6 +431,7 @@ pub(super) fn read_map(read: &mut ReadPart<'_>, path: &Path) -> Result<MapReplay
     let unknown = |why: String| {
         BackupError::Refused(format!("cannot read the cluster map in {}: {why}. Use a newer build", path.display()))
     };
+
     while let Some(part) = read()? {
         if let Some(base) = chain.add(&part).map_err(damaged(path))? {
             replay = MapReplay::from_base(&base).map_err(unknown)?;

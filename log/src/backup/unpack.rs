@@ -11,17 +11,18 @@ use std::io;
 /// Entries that one read returns, at most. An archive may lack millions in a row.
 const MAX_ENTRIES: usize = 1 << 16;
 
-/// Reads an archive as a log. A blank entry takes the place of each one that it lacks, because services refer to entries by index.
+/// Reads an archive as a log. A blank entry takes the place of each entry that the archive lacks, because services refer
+/// to entries by index.
 pub(super) struct UnpackedArchive {
     pub archive: Archive,
     /// Index of the next entry.
     pub next: u64,
-    /// The last entry of its base.
+    /// The last entry of the base that the archive belongs to.
     pub last: LogId,
 }
 
 impl UnpackedArchive {
-    /// The next entries. None after the last one of the base.
+    /// The next entries. Empty after the last entry of the base.
     pub(super) fn read(&mut self) -> io::Result<Vec<WalEntry>> {
         let mut kept =
             Vec::from_iter(self.archive.read(self.next..u64::MAX, READ_BYTES)?.into_iter().map(to_log_entry));
@@ -40,7 +41,8 @@ impl UnpackedArchive {
     }
 }
 
-/// Records lose their conditions. These held, but they may refer to records or producers from before the archive.
+/// Converts an archived entry. Records lose their conditions: these held, but they may refer to records or producers from
+/// before the archive.
 fn to_log_entry(ArchivedEntry { id, batch, .. }: ArchivedEntry) -> WalEntry {
     let batch = if batch.command_header().is_some() { batch } else { batch.only_records() };
     WalEntry { id, kind: EntryKind::Batch, payload: batch.bytes().clone(), crc: batch.crc() }

@@ -16,9 +16,9 @@ use std::{collections::BTreeMap, ops::Range};
 /// as a whole; see [`CommandWriter::write`](crate::CommandWriter::write).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommandBatch {
-    /// The term in which it was decided. In an entry of another term, it is rejected.
+    /// The term in which the batch was decided. In an entry of another term, the batch is rejected.
     pub term: Term,
-    /// Its number among the accepted command batches of that term, from 0. If another number is next, it is rejected.
+    /// Number among the accepted command batches of that term, from 0. If another number is next, the batch is rejected.
     pub sequence: u64,
     /// Log time of its events.
     pub time: Timestamp,
@@ -31,32 +31,31 @@ pub struct CommandBatch {
 }
 
 impl CommandBatch {
-    /// Checks it against the limits and encodes it.
+    /// Checks the batch against the limits and encodes it.
     pub(crate) fn seal(&self, limits: &Limits) -> Result<Batch, LogError> {
-        let too_many =
-            |what: &str, count: usize| LogError::Invalid(format!("too many {what} in a command batch: {count}"));
         let sources = u16::try_from(self.sources.len()).map_err(|_| too_many("sources", self.sources.len()))?;
         let count = u32::try_from(self.events.len()).map_err(|_| too_many("events", self.events.len()))?;
         let effects =
             u32::try_from(self.effects.len()).map_err(|_| too_many("bytes of effects", self.effects.len()))?;
-        let decided = CommandHeader { term: self.term, sequence: self.sequence, sources, effects };
-        let kind = Kind::Commands;
-        let conditions = Conditions::default();
+
+        let command = CommandHeader { term: self.term, sequence: self.sequence, sources, effects };
         let header = BatchHeader {
-            kind,
+            kind: Kind::Commands,
             count,
             time: self.time.0,
             is_time_unconfirmed: false,
-            conditions,
-            command: Some(decided),
+            conditions: Conditions::default(),
+            command: Some(command),
         };
-        let mut size = (header.len() + decided.prelude()) as u64;
+
+        let mut size = (header.len() + command.prelude()) as u64;
         for (index, event) in self.events.iter().enumerate() {
             size += check_record(index, event, limits)?;
         }
         if size > limits.batch_bytes {
             return Err(LogError::BatchTooLarge { size, limit: limits.batch_bytes });
         }
+
         let mut buffer = BytesMut::with_capacity(size as usize);
         buffer.put_bytes(0, header.len());
         for (partition, read) in &self.sources {
@@ -70,6 +69,10 @@ impl CommandBatch {
     }
 }
 
+fn too_many(what: &str, count: usize) -> LogError {
+    LogError::Invalid(format!("too many {what} in a command batch: {count}"))
+}
+
 impl Batch {
     /// The header fields of a command batch. `None` for other batches.
     pub(crate) fn command_header(&self) -> Option<CommandHeader> {
@@ -78,7 +81,7 @@ impl Batch {
 
     /// The term in which a command batch was decided. `None` for other batches.
     pub fn term(&self) -> Option<Term> {
-        self.command_header().map(|decided| decided.term)
+        self.command_header().map(|command| command.term)
     }
 
     /// The offsets that a command batch read from each source.

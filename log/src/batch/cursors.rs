@@ -14,14 +14,20 @@ const STAMP: usize = 36;
 /// The flags of an encoded change.
 const HAS_STAMP: u8 = 1;
 const IS_OWNER: u8 = 2;
+/// The kinds of an encoded change.
+const COMMIT: u8 = 1;
+const ACQUIRE: u8 = 2;
+const DELETE: u8 = 3;
+const TRIM: u8 = 4;
+const UNCONFIRM: u8 = 5;
 
 /// Identifies a change that a node may send more than once. As for an append, each call begins a new epoch of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CallStamp {
     pub producer: ProducerId,
     pub epoch: u32,
-    /// The change is refused unless the cursor is at these offsets or between them: a later call has moved it. A higher fence is never
-    /// refused for that.
+    /// The change is refused unless the cursor is at these offsets or between them. Otherwise a later call has moved the
+    /// cursor. A change with a higher fence is never refused for that reason.
     pub at_least: Offset,
     pub at_most: Offset,
     /// A commit is refused unless the cursor exists and has its fence.
@@ -73,7 +79,7 @@ impl CursorChange {
         CursorChange::Trim { offset, keys_below: offset }
     }
 
-    /// Whether it serves the retention, and changes no named cursor.
+    /// Whether the change serves the retention, and changes no named cursor.
     pub(crate) fn is_for_retention(&self) -> bool {
         matches!(self, CursorChange::Trim { .. } | CursorChange::Unconfirm { .. })
     }
@@ -117,33 +123,40 @@ pub(crate) fn seal_cursors(changes: &[CursorChange], time: Timestamp) -> Batch {
         conditions: Conditions::default(),
         command: None,
     };
+
     let size = changes.iter().map(CursorChange::len).sum::<usize>() + header.len();
     let mut buffer = BytesMut::with_capacity(size);
     buffer.put_bytes(0, header.len());
     for change in changes {
-        let (kind, offset, fence) = match change {
-            CursorChange::Commit { offset, fence, .. } => (1, *offset, *fence),
-            CursorChange::Acquire { .. } => (2, 0, 0),
-            CursorChange::Delete { .. } => (3, 0, 0),
-            CursorChange::Trim { offset, keys_below } => (4, *offset, *keys_below),
-            CursorChange::Unconfirm { from } => (5, from.0, 0),
-        };
-        buffer.put_u8(kind);
-        buffer.put_u8(change.stamp().map_or(0, |stamp| if stamp.is_owner { HAS_STAMP | IS_OWNER } else { HAS_STAMP }));
-        buffer.put_u16_le(u16::try_from(change.name().len()).expect("the length of names is checked before"));
-        buffer.put_u32_le(u32::try_from(change.metadata().len()).expect("and that of metadata"));
-        buffer.put_u64_le(offset);
-        buffer.put_u64_le(fence);
-        if let Some(CallStamp { producer, epoch, at_least, at_most, .. }) = change.stamp() {
-            buffer.put_slice(&producer.0);
-            buffer.put_u32_le(epoch);
-            buffer.put_u64_le(at_least);
-            buffer.put_u64_le(at_most);
-        }
-        buffer.put_slice(change.name().as_bytes());
-        buffer.put_slice(change.metadata().as_bytes());
+        put_change(&mut buffer, change);
     }
     Batch::seal(header, buffer)
+}
+
+fn put_change(buffer: &mut BytesMut, change: &CursorChange) {
+    let (kind, offset, fence) = match change {
+        CursorChange::Commit { offset, fence, .. } => (COMMIT, *offset, *fence),
+        CursorChange::Acquire { .. } => (ACQUIRE, 0, 0),
+        CursorChange::Delete { .. } => (DELETE, 0, 0),
+        CursorChange::Trim { offset, keys_below } => (TRIM, *offset, *keys_below),
+        CursorChange::Unconfirm { from } => (UNCONFIRM, from.0, 0),
+    };
+    buffer.put_u8(kind);
+    buffer.put_u8(change.stamp().map_or(0, |stamp| if stamp.is_owner { HAS_STAMP | IS_OWNER } else { HAS_STAMP }));
+    buffer.put_u16_le(u16::try_from(change.name().len()).expect("the length of names is checked before"));
+    buffer.put_u32_le(u32::try_from(change.metadata().len()).expect("and that of metadata"));
+    buffer.put_u64_le(offset);
+    buffer.put_u64_le(fence);
+
+    if let Some(CallStamp { producer, epoch, at_least, at_most, .. }) = change.stamp() {
+        buffer.put_slice(&producer.0);
+        buffer.put_u32_le(epoch);
+        buffer.put_u64_le(at_least);
+        buffer.put_u64_le(at_most);
+    }
+
+    buffer.put_slice(change.name().as_bytes());
+    buffer.put_slice(change.metadata().as_bytes());
 }
 
 /// Decodes a batch of cursor changes.
@@ -157,35 +170,38 @@ pub(super) fn decode(batch: &layout::Batch) -> Result<Vec<CursorChange>, BatchEr
         let flags = fixed.get_u8();
         let name_len = fixed.get_u16_le();
         let metadata_len = fixed.get_u32_le();
-        let are_flags_valid =
-            matches!((kind, flags), (_, 0) | (1..=3, HAS_STAMP)) || (kind, flags) == (1, HAS_STAMP | IS_OWNER);
-        if !are_flags_valid || kind != 1 && metadata_len != 0 {
+        let are_flags_valid = matches!((kind, flags), (_, 0) | (COMMIT | ACQUIRE | DELETE, HAS_STAMP))
+            || (kind, flags) == (COMMIT, HAS_STAMP | IS_OWNER);
+        if !are_flags_valid || kind != COMMIT && metadata_len != 0 {
             return Err(BatchError::Cursor(number, "reserved bits are set"));
         }
+
         let offset = fixed.get_u64_le();
         let fence = fixed.get_u64_le();
         let stamp = (flags != 0).then(|| rest.split_off(..STAMP).ok_or_else(short)).transpose()?;
         let stamp = stamp.map(|bytes| decode_stamp(bytes, flags & IS_OWNER != 0));
+
         let mut text = |len: usize, problem| {
             let bytes = rest.split_off(..len).ok_or_else(short)?;
             str::from_utf8(bytes).map(str::to_owned).map_err(|_| BatchError::Cursor(number, problem))
         };
         let name = text(name_len.into(), "the name is not UTF-8")?;
         changes.push(match (kind, offset, fence) {
-            (1, offset, fence) => CursorChange::Commit {
+            (COMMIT, offset, fence) => CursorChange::Commit {
                 name,
                 offset,
                 fence,
                 metadata: text(metadata_len as usize, "the metadata is not UTF-8")?,
                 stamp,
             },
-            (2, 0, 0) => CursorChange::Acquire { name, stamp },
-            (3, 0, 0) => CursorChange::Delete { name, stamp },
-            (4, offset, keys_below) if name.is_empty() => CursorChange::Trim { offset, keys_below },
-            (5, from, 0) if name.is_empty() => CursorChange::Unconfirm { from: Timestamp(from) },
+            (ACQUIRE, 0, 0) => CursorChange::Acquire { name, stamp },
+            (DELETE, 0, 0) => CursorChange::Delete { name, stamp },
+            (TRIM, offset, keys_below) if name.is_empty() => CursorChange::Trim { offset, keys_below },
+            (UNCONFIRM, from, 0) if name.is_empty() => CursorChange::Unconfirm { from: Timestamp(from) },
             _ => return Err(BatchError::Cursor(number, "unknown kind")),
         });
     }
+
     if rest.is_empty() { Ok(changes) } else { Err(BatchError::Trailing(rest.len())) }
 }
 

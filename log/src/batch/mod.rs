@@ -7,14 +7,15 @@
 //! ```text
 //! kind 2: for each change of a cursor
 //!              kind u8 │ flags u8 │ name length u16 │ metadata length u32 │ offset u64 │ fence u64
-//!              with flag 1: producer 16 bytes │ epoch u32; then the name and the metadata
+//!              with flag 1: producer 16 bytes │ epoch u32 │ at least u64 │ at most u64; then the name and the metadata
 //! ```
 //!
-//! The header may state `Conditions`. If one of them does not hold, the batch is *rejected*: it stays in the log, but its records get no
-//! offsets. Every replica decides this in the same way (`partition::fold`).
+//! The header may state `Conditions`. If one of them does not hold, the batch is *rejected*: it stays in the log, but its
+//! records get no offsets. Every replica decides this in the same way (`partition::fold`).
 //!
-//! **Invariant**: a [`Batch`] has a header and cursor changes that this build understands, and at least one record or cursor change, unless it is a command
-//! batch. The content of the records is only checked when they are read. Batches are never rewritten, so nothing else looks inside.
+//! **Invariant**: a [`Batch`] has a header and cursor changes that this build understands, and at least one record or
+//! cursor change, unless it is a command batch. The content of the records is only checked when they are read. Batches
+//! are never rewritten, so nothing else looks inside.
 mod command;
 mod cursors;
 mod records;
@@ -89,13 +90,13 @@ impl Batch {
         if self.records() == 0 { 0 } else { self.0.record_bytes().len() as u64 }
     }
 
-    /// The conditions under which it is accepted.
+    /// The conditions under which the batch is accepted.
     pub(crate) fn conditions(&self) -> &Conditions {
         &self.0.header().conditions
     }
 
-    /// Number of records it adds to a partition that ends at `end`: none if it expects another end. The caller must know that the batch was
-    /// not rejected for another reason.
+    /// Number of records that the batch adds to a partition that ends at `end`: none if the batch expects another end. The
+    /// caller must know that the batch was not rejected for another reason.
     pub(crate) fn added(&self, end: Offset) -> u64 {
         if self.conditions().end.is_none_or(|expected| expected == end) { self.records().into() } else { 0 }
     }
@@ -114,7 +115,8 @@ impl Batch {
         Timestamp(self.0.header().time)
     }
 
-    /// Whether a majority of the clocks had not passed its time when it was proposed. Otherwise it may be younger than it says.
+    /// Whether a majority of the clocks had not passed the time of the batch when it was proposed. Otherwise the batch may
+    /// be younger than its time says.
     pub(crate) fn is_time_confirmed(&self) -> bool {
         !self.0.header().is_time_unconfirmed
     }
@@ -147,8 +149,8 @@ impl Batch {
         layout::keys(records)
     }
 
-    /// Whether it can only free space, so that a full disk takes it: the changes of a retention, and the empty command batch with which
-    /// idempotency keys expire.
+    /// Whether the batch can only free space, so that a full disk accepts it: the changes of a retention, and the empty
+    /// command batch with which idempotency keys expire.
     pub(crate) fn only_frees_space(&self) -> bool {
         match self.0.header().kind {
             Kind::Records => false,
@@ -157,7 +159,7 @@ impl Batch {
         }
     }
 
-    /// Its cursor changes. Empty for a batch of another kind.
+    /// The cursor changes. Empty for a batch of another kind.
     pub(crate) fn cursor_changes(&self) -> Vec<CursorChange> {
         match self.0.header().kind {
             Kind::Records | Kind::Commands => Vec::new(),

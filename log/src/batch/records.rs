@@ -19,6 +19,7 @@ impl EncodedRecords {
         if records.is_empty() {
             return Err(LogError::Invalid("an append needs at least one record".into()));
         }
+
         let header = conditions.header_len();
         let mut size = header as u64;
         for (index, record) in records.iter().enumerate() {
@@ -27,6 +28,7 @@ impl EncodedRecords {
         if size > limits.batch_bytes {
             return Err(LogError::BatchTooLarge { size, limit: limits.batch_bytes });
         }
+
         let mut buffer = BytesMut::with_capacity(size as usize);
         buffer.put_bytes(0, header);
         for record in records {
@@ -46,8 +48,9 @@ impl EncodedRecords {
         self.records
     }
 
-    /// The conditions that another append must have to be joined after this one. An append with a stamp must be followed by the producer's
-    /// next one. `None`: nothing can be joined, because a batch that expects an end or a key is accepted or rejected as a whole.
+    /// The conditions that another append must have to be joined after this one. An append with a stamp must be followed by
+    /// the producer's next one. `None`: nothing can be joined, because a batch that expects an end or a key is accepted or
+    /// rejected as a whole.
     pub(crate) fn next_conditions(&self) -> Option<Conditions> {
         match self.conditions {
             Conditions { end: None, key: None, producer: None } => Some(Conditions::default()),
@@ -70,6 +73,7 @@ pub(crate) fn seal(requests: impl IntoIterator<Item = EncodedRecords>, time: Tim
         buffer.extend_from_slice(&next.buffer[next.conditions.header_len()..]);
         records += next.records;
     }
+
     let header = BatchHeader {
         kind: Kind::Records,
         count: records,
@@ -94,6 +98,7 @@ pub(super) fn check_record(index: usize, record: &NewRecord, limits: &Limits) ->
     if count > usize::from(u16::MAX) {
         return Err(LogError::Invalid(format!("record {index} has {count} headers; the limit is 65535")));
     }
+
     let mut values = record
         .headers
         .iter()
@@ -102,6 +107,7 @@ pub(super) fn check_record(index: usize, record: &NewRecord, limits: &Limits) ->
     if values.any(|(is_null, value)| is_null && !value.is_empty()) {
         return Err(LogError::Invalid(format!("record {index} has a value that is marked as null, but is not empty")));
     }
+
     if size > limits.record_bytes {
         return Err(LogError::RecordTooLarge { index, size, limit: limits.record_bytes });
     }

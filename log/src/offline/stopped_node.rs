@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Later entries depend on the damaged one: for their offsets, and for whether they were accepted. A checkpoint after the
-//! damage knows both. If it is before the start, it becomes the base. Otherwise it is moved back to the start, and the
-//! entries up to its real position are reduced to their accepted records.
+//! damage knows both. If that checkpoint is before the start, it becomes the base. Otherwise it is moved back to the
+//! start, and the entries up to its real position are reduced to their accepted records.
 use crate::{
     batch::{Batch, BatchError},
     error::OpenError,
@@ -38,6 +38,18 @@ pub(crate) struct StoppedNode {
     pub checkpoints: OfflineCheckpoints,
 }
 
+/// An intact checkpoint of a log.
+pub(crate) struct StoredCheckpoint {
+    /// Index of the last entry that it covers.
+    pub index: u64,
+    pub state: pb::PartitionSnapshot,
+}
+
+/// Why the checkpoint after which a log begins cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct UnreadableBase(String);
+
 impl StoppedNode {
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
         let wal = open_offline(disk, dir)?;
@@ -51,16 +63,16 @@ impl StoppedNode {
     }
 
     /// The checkpoint after which a log begins. `None` unless the log was purged.
-    pub(crate) fn base(&self, id: PartitionId) -> Result<Option<pb::PartitionSnapshot>, String> {
+    pub(crate) fn base(&self, id: PartitionId) -> Result<Option<pb::PartitionSnapshot>, UnreadableBase> {
         let purged = self.partition(id).and_then(|found| found.purged);
-        purged.map(|purged| self.checkpoints.read(id, purged.index)).transpose()
+        purged.map(|purged| self.checkpoints.read(id, purged.index)).transpose().map_err(UnreadableBase)
     }
 
-    /// The intact checkpoints of this very log, newest first, each with the index of its last entry.
-    pub(crate) fn checkpoints_of(&self, id: PartitionId) -> impl Iterator<Item = (u64, pb::PartitionSnapshot)> {
-        self.checkpoints.intact(id).filter_map(move |checkpoint| {
-            let last = CheckpointSummary::of(&checkpoint).last;
-            (self.wal.log_id(id, last.index) == Some(last)).then_some((last.index, checkpoint))
+    /// The intact checkpoints whose last entry is in this log, newest first.
+    pub(crate) fn checkpoints_of(&self, id: PartitionId) -> impl Iterator<Item = StoredCheckpoint> {
+        self.checkpoints.intact(id).filter_map(move |state| {
+            let last = CheckpointSummary::of(&state).last;
+            (self.wal.log_id(id, last.index) == Some(last)).then_some(StoredCheckpoint { index: last.index, state })
         })
     }
 
@@ -68,26 +80,30 @@ impl StoppedNode {
     /// records had expired. `None`: nothing is trimmed, or there is no checkpoint.
     pub(crate) fn last_trimmed(&self, id: PartitionId, options: FoldOptions) -> Option<TrimPoint> {
         let applied = AppliedState::new(options, None);
-        applied.install(&self.checkpoints_of(id).next()?.1, None, None).ok()?;
+        applied.install(&self.checkpoints_of(id).next()?.state, None, None).ok()?;
         while let Ok(entries) = self.wal.entries(id, applied.next_index()..u64::MAX, READ_BYTES)
             && !entries.is_empty()
         {
             entries.into_iter().try_for_each(|entry| applied.apply_stored(entry).map(drop)).ok()?;
         }
+
         applied.last_trim_point(|at| at.end <= applied.start()).filter(|at| at.end > 0)
     }
 
     /// A base that covers the entry `damaged`, and no entry after `trimmed`. `None`: no checkpoint covers that entry.
     pub(crate) fn base_after(&self, id: PartitionId, damaged: u64, trimmed: TrimPoint) -> Option<LaterBase> {
-        let usable = || self.checkpoints_of(id).take_while(|(index, _)| damaged <= trimmed.index.min(*index));
-        if let Some((_, state)) = usable().find(|(index, _)| *index <= trimmed.index) {
+        let usable = || self.checkpoints_of(id).take_while(|checkpoint| damaged <= trimmed.index.min(checkpoint.index));
+        if let Some(StoredCheckpoint { state, .. }) = usable().find(|checkpoint| checkpoint.index <= trimmed.index) {
             return Some(LaterBase { state, overlap: None });
         }
-        let (last, mut state) = usable().last()?;
+
+        // All usable checkpoints are after the start, so move the oldest one back to there.
+        let StoredCheckpoint { index: last, mut state } = usable().last()?;
         let overlap = Overlap { last, end: trimmed.end, rejected: std::mem::take(&mut state.voids) };
         state.archive = None;
         state.last = Some(log_id_to_wire(self.wal.log_id(id, trimmed.index)?));
         state.membership_id = state.membership_id.filter(|at| at.index <= trimmed.index).or(state.last);
+
         // The times stay, so that producers expire at the same entries as before.
         let pb::PartitionFold { time, age, bytes, .. } = state.fold?;
         let fold = pb::PartitionFold { time, age, bytes, ..Default::default() };
@@ -99,13 +115,13 @@ impl StoppedNode {
 /// Takes the place of a base and of trimmed entries after it.
 pub(crate) struct LaterBase {
     pub state: pb::PartitionSnapshot,
-    /// `None`: it is a checkpoint as it was written. Otherwise the state of its machine is too new to be used.
+    /// `None`: `state` is a checkpoint as it was written. Otherwise the state of its machine is too new to be used.
     pub overlap: Option<Overlap>,
 }
 
-/// The entries after a [`LaterBase`] whose effects on producers, keys and cursors it has already.
+/// The entries after a [`LaterBase`] whose effects on producers, keys and cursors are already in that base.
 pub(crate) struct Overlap {
-    /// Index of the last one.
+    /// Index of the last of these entries.
     last: u64,
     /// The offset of the next record.
     end: Offset,
@@ -113,11 +129,12 @@ pub(crate) struct Overlap {
 }
 
 impl Overlap {
-    /// Reduces the next entry of the log to its accepted records, if it is one of these.
+    /// Reduces the next entry of the log to its accepted records, if the entry is within the overlap.
     pub(crate) fn rewrite(&mut self, entry: &mut WalEntry) -> Result<(), BatchError> {
         if entry.id.index > self.last || entry.kind != EntryKind::Batch {
             return Ok(());
         }
+
         let batch = Batch::from_verified(entry.payload.clone(), entry.crc)?;
         if self.rejected.binary_search(&entry.id.index).is_ok() || batch.added(self.end) == 0 {
             entry.kind = EntryKind::Blank;

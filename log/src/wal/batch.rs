@@ -87,8 +87,12 @@ pub(crate) enum Change {
     Entry(EntryKind, LogHash),
     Vote(Vote),
     Truncate(LogHash),
-    /// The log hash after the frame, and the log hash after the last purged entry.
-    Purge(LogHash, LogHash),
+    Purge {
+        /// The log hash after the frame.
+        hash: LogHash,
+        /// The log hash after the last purged entry.
+        upto_hash: LogHash,
+    },
     Reset,
     Committed,
     Peer(PeerIdentity),
@@ -138,7 +142,7 @@ impl Frame {
 
     fn content(&self) -> FrameContent<'_> {
         let hash = match self.change {
-            Change::Entry(_, hash) | Change::Truncate(hash) | Change::Purge(hash, _) => Some(hash),
+            Change::Entry(_, hash) | Change::Truncate(hash) | Change::Purge { hash, .. } => Some(hash),
             Change::Reset => Some([0; 16]),
             Change::Vote(_) | Change::Committed | Change::Peer(_) | Change::Footer => None,
         };
@@ -150,7 +154,7 @@ impl Frame {
             Change::Entry(kind, _) => kind.into(),
             Change::Vote(_) => Kind::Vote,
             Change::Truncate(_) => Kind::Truncate,
-            Change::Purge(..) => Kind::Purge,
+            Change::Purge { .. } => Kind::Purge,
             Change::Reset => Kind::Reset,
             Change::Committed => Kind::Committed,
             Change::Peer(_) => Kind::Peer,
@@ -218,6 +222,7 @@ impl Tail {
     fn header(&mut self, sequence: u64, partition: u64, frame: &FrameContent<'_>) -> [u8; HEADER_LEN] {
         let chain = self.chains.entry(partition).or_default();
         chain.hash = frame.hash.unwrap_or(chain.hash);
+
         let header = Header {
             kind: frame.kind,
             cluster: self.cluster,
@@ -232,6 +237,7 @@ impl Tail {
             link: chain.link,
             hash: chain.hash,
         };
+
         let bytes = header.encode();
         chain.link = link(&bytes);
         bytes
@@ -260,12 +266,19 @@ const GATHER_FROM: usize = 2048;
 pub(crate) struct EncodedBatch {
     /// Headers, small payloads and padding.
     buffer: Vec<u8>,
-    /// Large payloads, each with its insertion point in `buffer`.
-    large: Vec<(usize, Bytes)>,
+    large: Vec<LargePayload>,
     /// Offset of each frame in the segment, without the batch header.
     pub offsets: Vec<u64>,
     /// Length of the batch in bytes.
     pub len: u64,
+}
+
+/// A payload that is written from its own buffer.
+#[derive(Debug)]
+struct LargePayload {
+    /// Insertion point in [`EncodedBatch::buffer`].
+    at: usize,
+    payload: Bytes,
 }
 
 impl EncodedBatch {
@@ -277,6 +290,7 @@ impl EncodedBatch {
             offsets: Vec::new(),
             len: BATCH_HEADER_LEN,
         };
+
         let mut headers_crc = 0;
         for (frame, sequence) in frames.iter().zip(tail.sequence + 1..) {
             encoded.offsets.push(tail.at.offset + encoded.len);
@@ -285,6 +299,7 @@ impl EncodedBatch {
             encoded.push(&header, &frame.payload);
         }
         encoded.put_batch_header(frames.len(), headers_crc, tail);
+
         tail.sequence += 1 + frames.len() as u64;
         tail.at.offset += encoded.len;
         encoded
@@ -293,10 +308,11 @@ impl EncodedBatch {
     fn push(&mut self, header: &[u8; HEADER_LEN], payload: &Bytes) {
         self.buffer.extend_from_slice(header);
         if payload.len() >= GATHER_FROM {
-            self.large.push((self.buffer.len(), payload.clone()));
+            self.large.push(LargePayload { at: self.buffer.len(), payload: payload.clone() });
         } else {
             self.buffer.extend_from_slice(payload);
         }
+
         let len = frame_len(payload.len() as u64);
         let padding = len as usize - HEADER_LEN - payload.len();
         self.buffer.resize(self.buffer.len() + padding, 0);
@@ -311,10 +327,12 @@ impl EncodedBatch {
             headers_crc,
         }
         .encode();
+
         let crc = crc32c::crc32c(&payload);
         let id = LogId::default();
         let content = FrameContent { kind: Kind::BatchHeader, id, payload: &payload, crc, hash: None };
         let header = tail.header(tail.sequence, BATCHES, &content);
+
         self.buffer[..HEADER_LEN].copy_from_slice(&header);
         self.buffer[HEADER_LEN..HEADER_LEN + payload.len()].copy_from_slice(&payload);
     }
@@ -323,7 +341,7 @@ impl EncodedBatch {
     pub(crate) fn pieces(&self) -> Vec<&[u8]> {
         let mut pieces = Vec::with_capacity(2 * self.large.len() + 1);
         let mut from = 0;
-        for (at, payload) in &self.large {
+        for LargePayload { at, payload } in &self.large {
             pieces.push(&self.buffer[from..*at]);
             pieces.push(payload);
             from = *at;

@@ -8,7 +8,8 @@
 //! result, in the order of their numbers. `docs/internals/disk-format.md` has the byte layout.
 //!
 //! **Invariant**: a file with the name of a cold file is complete and durable, and was read back.
-//! **Invariant**: its entries are never truncated. So they are right until their log is reset, which its header reveals.
+//! **Invariant**: the entries of a cold file are never truncated. So they are valid until their log is reset, which the
+//! header of the file reveals.
 use super::{
     WalEntry,
     durable::DurableState,
@@ -40,7 +41,7 @@ pub(super) struct ColdHeader {
     /// [`DurableState::resets`] of the log that the entries belong to.
     pub resets: u16,
     pub terms: Terms,
-    /// Its position has the number of this file.
+    /// The position of the table has the number of this file in the place of a segment.
     pub table: TableBlock,
 }
 
@@ -71,7 +72,8 @@ impl ColdHeader {
     pub(super) fn add(
         &mut self,
         files: Files<'_>,
-        (entry, hash): (&WalEntry, LogHash),
+        entry: &WalEntry,
+        hash: LogHash,
         table: &mut Vec<u8>,
         frames: &mut Vec<u8>,
     ) {
@@ -89,10 +91,12 @@ impl ColdHeader {
             link: 0,
             hash,
         };
+
         let slot = Slot::new(self.end(), header.len).encode();
         table.extend_from_slice(&slot);
         self.table.crc = crc32c::crc32c_append(self.table.crc, &slot);
         self.table.bytes += header.frame_len();
+
         frames.extend_from_slice(&header.encode());
         frames.extend_from_slice(&entry.payload);
         frames.resize(frames.len() + header.frame_len() as usize - HEADER_LEN - entry.payload.len(), 0);
@@ -100,8 +104,9 @@ impl ColdHeader {
 
     pub(super) fn encode(&self, files: Files<'_>) -> Vec<u8> {
         let TableBlock { at, first, count, crc, bytes: frame_bytes } = self.table;
-        let terms = self.terms.within(self.table.range()).flat_map(|(first, term)| [first, term]);
+        let terms = self.terms.within(self.table.range()).flat_map(|run| [run.index, run.term]);
         let terms: Vec<u8> = terms.flat_map(u64::to_le_bytes).collect();
+
         let mut bytes = MAGIC.to_vec();
         bytes.extend([VERSION, self.resets].into_iter().flat_map(u16::to_le_bytes));
         bytes.extend(files.cluster.0);
@@ -123,6 +128,7 @@ impl ColdHeader {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(damage("the file has no header")),
             read => read?,
         }
+
         if fixed[..4] != MAGIC || crc32c::crc32c(&fixed[..84]) != u32_at(&fixed, 84) {
             return Err(damage("the header does not verify"));
         }
@@ -132,6 +138,7 @@ impl ColdHeader {
         if (id_at(&fixed, 8), u64_at(&fixed, 24)) != (files.cluster.0, files.node) {
             return Err(ScanError::Foreign { offset: 0, what: "another node has written the file".into() });
         }
+
         let terms_len = u64::from(u32_at(&fixed, 72)) * TERM_LEN as u64;
         let table = TableBlock {
             at: Position { segment: u64_at(&fixed, 32), offset: FIXED_LEN as u64 + terms_len },
@@ -143,6 +150,7 @@ impl ColdHeader {
         if table.at.segment != number || table.end().checked_add(table.bytes) != Some(file.len()?) {
             return Err(damage("the file has another name or length than its header says"));
         }
+
         let mut runs = vec![0; terms_len as usize];
         file.read_exact_at(FIXED_LEN as u64, &mut runs)?;
         let mut terms = Terms::default();
@@ -151,21 +159,24 @@ impl ColdHeader {
         if crc32c::crc32c(&runs) != u32_at(&fixed, 76) || !has_entries {
             return Err(damage("the terms in the header do not verify"));
         }
+
         let resets = u16::from_le_bytes([fixed[6], fixed[7]]);
         Ok(ColdHeader { partition: PartitionId(u64_at(&fixed, 40)), resets, terms, table })
     }
 
-    /// Computes the header from the frames, beginning at the first intact one. They do not tell `resets`.
+    /// Computes the header from the frames, beginning at the first intact one. Frames do not have `resets`, so it is 0.
     fn from_frames(files: Files<'_>, number: u64) -> Option<Self> {
         let file = files.segments.reader(FileId::Cold(number)).ok()?;
         let mut bytes = vec![0; file.len().ok()? as usize];
         file.read_exact_at(0, &mut bytes).ok()?;
+
         let frame_at = |offset: u64| {
             let frame = Header::decode(bytes.get(offset as usize..)?.first_chunk()?).ok()?;
             let is_own = (frame.cluster, frame.node, frame.segment)
                 == (files.cluster, files.node, FileId::Cold(number).number());
             is_own.then_some((offset, frame))
         };
+
         let (start, first) = (0..bytes.len() as u64).step_by(Slot::LEN).find_map(frame_at)?;
         let at = Position { segment: number, offset: start };
         let mut table = TableBlock { at, first: first.index, count: 0, crc: 0, bytes: 0 };

@@ -58,9 +58,10 @@ pub(crate) fn read<T: Triplicate>(disk: &dyn Disk, dir: &Path) -> Result<Result<
         match read_file(disk, &path, T::MAX_LEN) {
             // Encode again to reject copies with reserved bytes that are not zero.
             Ok(bytes) => intact.extend(T::decode(&bytes).filter(|copy| copy.encode() == bytes)),
-            Err(error) => unreadable = Some(error),
+            Err(error) => unreadable = Some(io_error("cannot read", &path)(error)),
         }
     }
+
     if let Some(held) = majority(&intact) {
         return Ok(Ok(held));
     }
@@ -71,6 +72,7 @@ pub(crate) fn read<T: Triplicate>(disk: &dyn Disk, dir: &Path) -> Result<Result<
     if let Some(held) = older(&intact) {
         return Ok(Ok(held));
     }
+
     Ok(Err(match (present, intact.as_slice()) {
         (0, _) => NoValidCopy::Absent,
         (1, [only]) if only.revision() == 1 => NoValidCopy::Unfinished,
@@ -92,6 +94,7 @@ pub(crate) fn write<T: Triplicate>(disk: &dyn Disk, dir: &Path, copy: &T, writte
         if disk.exists(&side)? {
             disk.remove_file(&side)?;
         }
+
         match write_aside(disk, &side, copy) {
             Ok(()) => disk.rename(&side, &path)?,
             // A node must also start on a full disk (R66), so overwrite the copy in place. If that write is torn, the
@@ -100,16 +103,11 @@ pub(crate) fn write<T: Triplicate>(disk: &dyn Disk, dir: &Path, copy: &T, writte
                 if disk.exists(&side)? {
                     disk.remove_file(&side)?;
                 }
-                let file = disk.open(&path)?;
-                let bytes = copy.encode();
-                file.write_all_at(0, &[&bytes])?;
-                if file.len()? > bytes.len() as u64 {
-                    file.truncate(bytes.len() as u64)?;
-                }
-                file.sync_all()?;
+                overwrite(disk, &path, copy)?;
             }
             Err(error) => return Err(error),
         }
+
         disk.sync_dir(dir)?;
         written();
     }
@@ -140,14 +138,21 @@ fn write_aside<T: Triplicate>(disk: &dyn Disk, side: &Path, copy: &T) -> io::Res
     file.sync_all()
 }
 
+fn overwrite<T: Triplicate>(disk: &dyn Disk, path: &Path, copy: &T) -> io::Result<()> {
+    let file = disk.open(path)?;
+    let bytes = copy.encode();
+    file.write_all_at(0, &[&bytes])?;
+    if file.len()? > bytes.len() as u64 {
+        file.truncate(bytes.len() as u64)?;
+    }
+    file.sync_all()
+}
+
 /// Reads a file, but at most `longest` + 1 bytes, which is enough to see that it is too long.
-fn read_file(disk: &dyn Disk, path: &Path, longest: usize) -> Result<Vec<u8>, OpenError> {
-    let read = || {
-        let file = disk.open_read(path)?;
-        let len = file.len()?.min(longest as u64 + 1);
-        let mut bytes = vec![0; len as usize];
-        file.read_exact_at(0, &mut bytes)?;
-        Ok(bytes)
-    };
-    read().map_err(io_error("cannot read", path))
+fn read_file(disk: &dyn Disk, path: &Path, longest: usize) -> io::Result<Vec<u8>> {
+    let file = disk.open_read(path)?;
+    let len = file.len()?.min(longest as u64 + 1);
+    let mut bytes = vec![0; len as usize];
+    file.read_exact_at(0, &mut bytes)?;
+    Ok(bytes)
 }

@@ -26,7 +26,7 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of entries that wait for a repair. Further ones are reported again by their next read.
 const MAX_DAMAGED: usize = 1024;
 
-/// An entry whose header is intact, and whose payload has another checksum. Reads have it inside their error.
+/// An entry whose header is intact, but whose payload has another checksum. A failed read has it inside its `io::Error`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub(crate) struct DamagedPayload {
@@ -55,7 +55,7 @@ impl DamagedPayload {
     }
 }
 
-/// Whether a read has failed because of what is on the disk, and not for a reason that passes.
+/// Whether a read has failed because of the data on the disk, and not for a temporary reason.
 pub(super) fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
         || error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
@@ -81,14 +81,20 @@ pub(crate) struct DamageList {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Each with whether a reader has waited for it in vain.
-    payloads: BTreeMap<(PartitionId, LogId), (DamagedPayload, bool)>,
+    payloads: BTreeMap<(PartitionId, LogId), PendingRepair>,
     /// The first damage that cannot be repaired, as the reason to halt.
     fatal: Option<Halt>,
     repaired: u64,
     /// Entries that were repaired, or have left the log.
     resolved: u64,
     scrubbed_bytes: u64,
+}
+
+#[derive(Debug)]
+struct PendingRepair {
+    damaged: DamagedPayload,
+    /// A reader has waited for [`REPAIR_TIMEOUT`] in vain.
+    is_overdue: bool,
 }
 
 impl DamageList {
@@ -104,10 +110,11 @@ impl DamageList {
             }
             return;
         };
+
         let mut state = self.state();
         if state.payloads.len() < MAX_DAMAGED && !state.payloads.contains_key(&damaged.key()) {
             tracing::warn!(damage = damaged.what, "found a damaged entry; asking the other nodes for it");
-            state.payloads.insert(damaged.key(), (damaged.clone(), false));
+            state.payloads.insert(damaged.key(), PendingRepair { damaged: damaged.clone(), is_overdue: false });
             drop(state);
             self.changed.notify_waiters();
         }
@@ -126,12 +133,19 @@ impl DamageList {
 
     /// The entries that wait for a repair.
     pub(crate) fn payloads(&self) -> Vec<DamagedPayload> {
-        self.state().payloads.values().map(|(damaged, _)| damaged.clone()).collect()
+        self.state().payloads.values().map(|pending| pending.damaged.clone()).collect()
     }
 
     /// Whether an entry of this partition waits for a repair.
     pub(crate) fn has_payload_of(&self, partition: PartitionId) -> bool {
         self.state().payloads.keys().any(|(of, _)| *of == partition)
+    }
+
+    /// Whether the repair of an entry is overdue, or may not have fitted into the list. `None`: no repair is pending.
+    fn is_overdue(&self, key: (PartitionId, LogId)) -> Option<bool> {
+        let state = self.state();
+        let is_full = state.payloads.len() >= MAX_DAMAGED;
+        state.payloads.get(&key).map(|pending| pending.is_overdue).or(is_full.then_some(true))
     }
 
     /// Number of entries that do not wait for a repair any more.
@@ -175,7 +189,7 @@ impl DamageList {
 
     pub(crate) fn summary(&self) -> DamageReport {
         let state = self.state();
-        let payloads = state.payloads.values().map(|(damaged, _)| damaged.what.clone());
+        let payloads = state.payloads.values().map(|pending| pending.damaged.what.clone());
         let unrepaired = state.fatal.iter().map(|halt| halt.detail().to_owned()).chain(payloads).collect();
         DamageReport { repaired: state.repaired, unrepaired, scrubbed_bytes: state.scrubbed_bytes }
     }
@@ -189,21 +203,13 @@ impl Wal {
 
     /// Waits until the damage that a read has failed with is repaired. Otherwise returns the error.
     pub(crate) async fn await_repair(&self, error: io::Error) -> io::Result<()> {
-        let (list, Some(key)) = (self.damage(), DamagedPayload::of(&error).map(DamagedPayload::key)) else {
-            return Err(error);
-        };
-        let is_overdue = || {
-            let state = list.state();
-            state
-                .payloads
-                .get(&key)
-                .map(|(_, is_overdue)| *is_overdue)
-                .or((state.payloads.len() >= MAX_DAMAGED).then_some(true))
-        };
+        let Some(key) = DamagedPayload::of(&error).map(DamagedPayload::key) else { return Err(error) };
+        let list = self.damage();
+
         let repaired = async {
             loop {
                 let changed = list.changed();
-                match is_overdue() {
+                match list.is_overdue(key) {
                     Some(false) => changed.await,
                     is_overdue => return is_overdue.is_none(),
                 }
@@ -212,8 +218,9 @@ impl Wal {
         if world::timeout(REPAIR_TIMEOUT, repaired).await.unwrap_or(false) {
             return Ok(());
         }
-        if let Some((_, is_overdue)) = list.state().payloads.get_mut(&key) {
-            *is_overdue = true;
+
+        if let Some(pending) = list.state().payloads.get_mut(&key) {
+            pending.is_overdue = true;
         }
         Err(error)
     }
@@ -230,13 +237,16 @@ impl Wal {
     /// The disk has failed, so the node must halt.
     pub(crate) fn rewrite(&self, damaged: &DamagedPayload, payload: &[u8]) -> io::Result<bool> {
         assert!(damaged.is_payload(payload), "the caller checks the payload");
+
         let segments = &self.inner.shared.segments;
         let FrameLocation { file, offset, len } = damaged.location;
         let mut padded = payload.to_vec();
         padded.resize(frame_len(len.into()) as usize - HEADER_LEN, 0);
+
         let Ok(file) = segments.disk().open(&segments.path(file)) else { return Ok(false) };
         file.write_all_at(offset + HEADER_LEN as u64, &[&padded])?;
         file.sync_all()?;
+
         file.evict(offset, frame_len(len.into()));
         let mut found = vec![0; padded.len()];
         file.read_exact_at(offset + HEADER_LEN as u64, &mut found)?;

@@ -11,6 +11,16 @@ use super::{
     memory::HashLocation,
 };
 use crate::id::{LogId, Vote};
+use std::ops::Range;
+
+/// How the index of a partition differs from its log.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum IndexMismatch {
+    #[error("some of the entries {log:?} are in no file")]
+    Hole { log: Range<u64> },
+    #[error("the index has entries {indexed:?}, the log is {log:?} and ends with {last:?}")]
+    Bounds { indexed: Range<u64>, log: Range<u64>, last: Option<LogId> },
+}
 
 /// The durable state of a partition. The default is a partition without frames.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,11 +69,13 @@ impl DurableState {
         if cold.resets != self.resets || range.is_empty() || range.end > next {
             return;
         }
+
         // A recovery does not know the terms of entries in deleted segments.
         self.log.terms.replace(range.clone(), &cold.terms, next);
         if range.end == next {
             self.log.last = self.log.log_id(next - 1);
         }
+
         if range.start > cold.table.first {
             self.index.vacated.insert(cold.file());
         }
@@ -80,9 +92,11 @@ impl DurableState {
     /// or frame removes them, or a cold file has them; [`DurableState::check`] tells whether that is so.
     pub(crate) fn restore(&mut self, segment: u64, footer: PartitionFooter) {
         let PartitionFooter { vote, committed, last_before_reset, resets, log, block, .. } = footer;
-        let (first, next) = (log.first(), log.next());
+        let first = log.first();
+        let next = log.next();
         // The segment removed all earlier entries from its own first entry on, or from the end of the log.
         let cut = block.map_or(next, |block| block.first);
+
         if resets != self.resets {
             self.index.purge(u64::MAX);
         }
@@ -92,15 +106,14 @@ impl DurableState {
         }
         self.index.truncate(cut);
         self.index.purge(first);
+
         let mut terms = std::mem::take(&mut self.log.terms);
         terms.truncate(cut);
         if first < cut && terms.get(first).is_none() {
             terms.push_front(LogId { term: 0, index: first });
         }
         if let Some(block) = block {
-            for (index, term) in log.terms.within(block.range()) {
-                terms.push(LogId { term, index });
-            }
+            log.terms.within(block.range()).for_each(|id| terms.push(id));
             self.index.push_sealed(segment, block);
         }
         self.index.purge(first);
@@ -108,29 +121,28 @@ impl DurableState {
         if first >= next {
             terms = Terms::default();
         }
+
         let log = LogSummary { terms, ..log };
         *self =
             DurableState { vote, committed, last_before_reset, resets, log, index: std::mem::take(&mut self.index) };
     }
 
     /// Checks that every entry of the log has a location and a term.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), IndexMismatch> {
         match self.index.is_contiguous() {
             true => self.check_bounds(),
-            false => Err(format!("some of the entries {}..{} are in no file", self.log.first(), self.log.next())),
+            false => Err(IndexMismatch::Hole { log: self.log.first()..self.log.next() }),
         }
     }
 
-    /// Checks the first and the last entry alone.
-    pub(crate) fn check_bounds(&self) -> Result<(), String> {
-        let (first, next) = (self.log.first(), self.log.next());
+    /// Checks only the first and the last entry.
+    pub(crate) fn check_bounds(&self) -> Result<(), IndexMismatch> {
+        let first = self.log.first();
+        let next = self.log.next();
         let indexed = self.index.range().unwrap_or(next..next);
         let last = next.checked_sub(1).and_then(|last| self.log.log_id(last));
         if indexed != (first.min(next)..next) || self.log.last != last {
-            let last = self.log.last;
-            return Err(format!(
-                "the index has entries {indexed:?}, the log is {first}..{next} and ends with {last:?}"
-            ));
+            return Err(IndexMismatch::Bounds { indexed, log: first..next, last: self.log.last });
         }
         Ok(())
     }

@@ -94,10 +94,11 @@ impl FairQueue {
                 (Frame::new(Some(core), Change::Truncate(hash), id, Bytes::new()), done)
             }
             Op::Purge { core, upto, upto_hash, hash, done } => {
-                (Frame::new(Some(core), Change::Purge(hash, upto_hash), upto, Bytes::copy_from_slice(&upto_hash)), done)
+                let payload = Bytes::copy_from_slice(&upto_hash);
+                (Frame::new(Some(core), Change::Purge { hash, upto_hash }, upto, payload), done)
             }
             Op::Reset { core, last, done } => {
-                // It would be written after the reset, but belongs to the old log.
+                // A deferred committed position would be written after the reset, but belongs to the old log.
                 self.deferred.remove(&core.id());
                 (Frame::new(Some(core), Change::Reset, last, Bytes::new()), done)
             }
@@ -106,6 +107,7 @@ impl FairQueue {
                 (Frame::new(None, Change::Peer(peer), LogId::default(), payload), done)
             }
         };
+
         let flow = frame.core.as_ref().map_or(PEERS, |core| core.id().0);
         self.push(flow, Step { frame: Some(frame), done: Some(done) });
     }
@@ -136,11 +138,13 @@ impl FairQueue {
                     self.turns.push_front(turn);
                     return;
                 }
+
                 flow.allowed -= len;
                 room = room.saturating_sub(len);
                 batch.extend(step.frame);
                 waiting.extend(step.done);
             }
+
             if flow.steps.is_empty() {
                 self.flows.remove(&turn);
             } else {

@@ -70,6 +70,7 @@ impl FooterBuilder {
         }
         directory.extend(u32::try_from(peers.len()).expect("a cluster has few nodes").to_le_bytes());
         directory.resize(HEAD_LEN, 0);
+
         for peer in peers {
             directory.extend(encode_peer(peer));
         }
@@ -81,7 +82,8 @@ impl FooterBuilder {
         let DurableState { vote, committed, last_before_reset, resets, log, index } = durable;
         let table = index.active();
         let slots: Vec<u8> = table.slots.iter().flat_map(|slot| slot.encode()).collect();
-        let runs: Vec<(u64, u64)> = log.terms.within(table.range()).collect();
+        let runs: Vec<LogId> = log.terms.within(table.range()).collect();
+
         let flag = |bit: u8, set: bool| if set { bit } else { 0 };
         let mut part = [0; PARTITION_LEN];
         part[0..8].copy_from_slice(&id.0.to_le_bytes());
@@ -95,6 +97,7 @@ impl FooterBuilder {
             | flag(RESET, last_before_reset.is_some());
         part[34..36].copy_from_slice(&resets.to_le_bytes());
         part[36..40].copy_from_slice(&u32::try_from(runs.len()).expect("fewer than entries").to_le_bytes());
+
         let vote = vote.unwrap_or_default();
         part[40..48].copy_from_slice(&vote.term.to_le_bytes());
         part[48..56].copy_from_slice(&vote.node.to_le_bytes());
@@ -103,6 +106,7 @@ impl FooterBuilder {
         part[88..104].copy_from_slice(&log.purged_hash);
         put_log_id(&mut part[104..120], log.last);
         part[120..128].copy_from_slice(&log.begins.to_le_bytes());
+
         if !table.slots.is_empty() {
             let count = u32::try_from(table.slots.len()).expect("a segment holds fewer entries than bytes");
             part[128..136].copy_from_slice(&table.first.to_le_bytes());
@@ -111,12 +115,13 @@ impl FooterBuilder {
             part[144..148].copy_from_slice(&(self.tables.len() as u32).to_le_bytes());
             part[148..152].copy_from_slice(&((table.frame_bytes(&table.range()) / ALIGN) as u32).to_le_bytes());
         }
+
         self.directory.extend(part);
         if let Some(LogId { term, index }) = last_before_reset {
             self.directory.extend([term, index].into_iter().flat_map(|number| number.to_le_bytes()));
         }
-        for (first, term) in runs {
-            self.directory.extend(first.to_le_bytes());
+        for LogId { term, index } in runs {
+            self.directory.extend(index.to_le_bytes());
             self.directory.extend(term.to_le_bytes());
         }
         self.tables.extend(slots);
@@ -129,6 +134,7 @@ impl FooterBuilder {
         let len = u32::try_from(directory.len() + CRC_LEN).expect("a directory is bounded by the partitions of a node");
         directory[44..48].copy_from_slice(&partitions.to_le_bytes());
         directory[48..52].copy_from_slice(&len.to_le_bytes());
+
         directory.extend(crc32c::crc32c(&directory).to_le_bytes());
         directory.extend([0; 4]);
         directory.extend(tables);
@@ -193,10 +199,12 @@ impl Directory {
         if Directory::len(head) != bytes.len() as u64 || u32_at(head, 52) != 0 {
             return None;
         }
+
         let tables = TableArea { at, directory: bytes.len() as u64, payload };
         let mut rest = ByteReader(rest);
         let peers: Option<Vec<_>> = (0..u32_at(head, 40)).map(|_| decode_peer(rest.take(PEER_LEN)?)).collect();
         let partitions: Option<Vec<_>> = (0..u32_at(head, 44)).map(|_| decode_partition(&mut rest, &tables)).collect();
+
         let range = FrameRange {
             segment: u64_at(head, 0),
             end: u64_at(head, 8),
@@ -263,11 +271,13 @@ fn decode_partition(bytes: &mut ByteReader<'_>, tables: &TableArea) -> Option<Pa
     if part[32] & !ALL_FLAGS != 0 || part[33] != 0 {
         return None;
     }
+
     let has = |bit: u8| part[32] & bit != 0;
     let log_id = |at: usize, bit: u8| has(bit).then(|| LogId { term: u64_at(part, at), index: u64_at(part, at + 8) });
     if [56, 72, 104].into_iter().any(|at| u64_at(part, at + 8) == u64::MAX) {
         return None;
     }
+
     let vote = Vote { term: u64_at(part, 40), node: u64_at(part, 48), committed: has(VOTE_COMMITTED) };
     let block = match u32_at(part, 136) {
         0 => None,
@@ -277,11 +287,13 @@ fn decode_partition(bytes: &mut ByteReader<'_>, tables: &TableArea) -> Option<Pa
         true => Some(bytes.take(LOG_ID_LEN).map(|id| LogId { term: u64_at(id, 0), index: u64_at(id, 8) })?),
         false => None,
     };
+
     let mut terms = Terms::default();
     for _ in 0..u32_at(part, 36) {
         let run = bytes.take(TERM_LEN)?;
         terms.push(LogId { index: u64_at(run, 0), term: u64_at(run, 8) });
     }
+
     Some(PartitionFooter {
         id: PartitionId(u64_at(part, 0)),
         link: u64_at(part, 8),

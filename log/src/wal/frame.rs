@@ -146,6 +146,7 @@ impl Header {
         bytes[80..88].copy_from_slice(&self.link.to_le_bytes());
         bytes[88..104].copy_from_slice(&self.hash);
         // 104..108: reserved.
+
         let crc = crc32c::crc32c(&bytes[..108]);
         bytes[108..112].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -159,6 +160,7 @@ impl Header {
         if crc32c::crc32c(&bytes[..108]) != u32_at(bytes, 108) {
             return Err(HeaderError::Crc);
         }
+
         if bytes[4] != VERSION {
             return Err(HeaderError::Unknown { what: "format version", value: bytes[4].into() });
         }
@@ -170,10 +172,12 @@ impl Header {
         if u32_at(bytes, 104) != 0 {
             return Err(HeaderError::Unknown { what: "reserved bits", value: u32_at(bytes, 104).into() });
         }
+
         let len = u32_at(bytes, 72);
         if u64::from(len) > MAX_PAYLOAD {
             return Err(HeaderError::Length(len));
         }
+
         Ok(Header {
             kind,
             cluster: ClusterId(id_at(bytes, 8)),

@@ -74,6 +74,7 @@ impl Identity {
         fresh_incarnation: [u8; 16],
     ) -> Result<(Identity, Box<dyn DiskLock>), OpenError> {
         let lock = Identity::claim(disk, dir)?;
+
         let mut identity = match copies::read::<Identity>(disk, dir)? {
             Ok(held) => {
                 let identity = held.check_version(dir)?.check(disk, dir, cluster, node)?;
@@ -97,6 +98,7 @@ impl Identity {
             }
             Err(NoValidCopy::Damaged(what)) => return Err(OpenError::Halt(Halt::Corrupt(what))),
         };
+
         identity.boot_epoch += 1;
         identity.store(disk, dir).map_err(disk_failed("write the identity in", dir))?;
         Ok((identity, lock))
@@ -165,6 +167,7 @@ impl Identity {
                 self.cluster
             ))));
         }
+
         if self.joined && !has_segments(disk, dir)? {
             let detail = format!("{} belongs to a node that has joined its cluster, and holds no log", dir.display());
             return Err(OpenError::Halt(Halt::DataLoss(detail)));
@@ -194,6 +197,7 @@ impl Triplicate for Identity {
         bytes[40..56].copy_from_slice(&self.incarnation);
         bytes[56..64].copy_from_slice(&self.boot_epoch.to_le_bytes());
         // 64..76: reserved.
+
         let crc = crc32c::crc32c(&bytes[..IDENTITY_LEN - 4]);
         bytes[IDENTITY_LEN - 4..].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -234,6 +238,7 @@ pub(crate) fn mark_lost(disk: &dyn Disk, dir: &Path, why: &str) -> io::Result<()
     if disk.exists(&path)? {
         return Ok(());
     }
+
     let file = disk.create_new(&path)?;
     // The file name is the mark. There may be no space for the reason.
     let text = &why.as_bytes()[..why.len().min(LOST_TEXT)];
@@ -247,6 +252,7 @@ fn refuse_lost(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     if !disk.exists(&path).map_err(io_error("cannot look for", &path))? {
         return Ok(());
     }
+
     let mut why = vec![0; LOST_TEXT];
     let read = disk.open_read(&path).and_then(|file| {
         why.truncate(file.len()?.min(LOST_TEXT as u64) as usize);
@@ -273,24 +279,23 @@ fn refuse_foreign(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     if !disk.exists(dir).map_err(io_error("cannot look for", dir))? {
         return Ok(());
     }
+
     let names = disk.list(dir).map_err(io_error("cannot list", dir))?;
     if names.iter().any(|name| Identity::FILE_NAMES.contains(&name.as_str())) {
         return Ok(());
     }
-    let ours = |name: &String| {
-        // `lost+found` belongs to the file system.
-        copies::is_copy::<Identity>(name)
-            || copies::is_copy::<Manifest>(name)
-            || name == LOCK
-            || name == "joining"
-            || name == "joining.new"
-            || name == "wal"
-            || name == "checkpoints"
-            || name == "views"
-            || name == "lost+found"
-    };
+
     // The program may keep files of its own beside its log.
-    if names.iter().all(ours) || matches!(has_segments(disk, dir), Ok(true)) { Ok(()) } else { Err(not_ours(dir)) }
+    let is_ours = names.iter().all(|name| is_known_name(name)) || matches!(has_segments(disk, dir), Ok(true));
+    if is_ours { Ok(()) } else { Err(not_ours(dir)) }
+}
+
+/// Whether a data directory may have a file or folder with this name.
+fn is_known_name(name: &str) -> bool {
+    copies::is_copy::<Identity>(name)
+        || copies::is_copy::<Manifest>(name)
+        // `lost+found` belongs to the file system.
+        || matches!(name, LOCK | "joining" | "joining.new" | "wal" | "checkpoints" | "views" | "lost+found")
 }
 
 fn not_ours(dir: &Path) -> OpenError {

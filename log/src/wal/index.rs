@@ -72,7 +72,7 @@ impl Table {
         self.slots.get(usize::try_from(index.checked_sub(self.first)?).ok()?).copied()
     }
 
-    /// Length of the frames of some of its entries.
+    /// Length of the frames of the entries in `range`, in bytes.
     pub(crate) fn frame_bytes(&self, range: &Range<u64>) -> u64 {
         range.clone().filter_map(|index| self.get(index)).map(|slot| frame_len(slot.len.into())).sum()
     }
@@ -126,7 +126,7 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    /// Its table on disk, if all of these entries are still in the log.
+    /// The table of the extent on disk, if all entries of that table are still in the log.
     pub(crate) fn whole_table(&self) -> Option<&TableBlock> {
         match &self.source {
             TableSource::Disk(block) if block.range() == self.range => Some(block),
@@ -134,7 +134,7 @@ impl Extent {
         }
     }
 
-    /// Length of its frames, or more if it has lost entries.
+    /// Length of the frames of the extent. It may be too high if the extent has lost entries.
     pub(crate) fn max_bytes(&self) -> u64 {
         match &self.source {
             TableSource::Disk(block) => block.bytes,
@@ -157,7 +157,7 @@ pub(crate) struct Index {
     /// Number of the current segment. `active` has the entries in it.
     segment: u64,
     active: Table,
-    /// Files with the bytes of entries that were purged, truncated or relocated. The cleaner takes them from here.
+    /// Files that still have the bytes of entries that were purged, truncated or relocated. The cleaner drains this set.
     pub(super) vacated: BTreeSet<FileId>,
 }
 
@@ -168,6 +168,7 @@ impl Index {
             self.segment = segment;
             self.active.first = index;
         }
+
         assert_eq!(
             (segment, index),
             (self.segment, self.active.range().end),
@@ -189,7 +190,9 @@ impl Index {
         let shortened = self.sealed.iter().rev().take_while(|extent| extent.range.end > first_removed);
         let active = (keep < self.active.slots.len() as u64).then_some(self.segment.into());
         self.vacated.extend(shortened.map(|extent| extent.file).chain(active));
+
         self.active.slots.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
+
         while self.sealed.back().is_some_and(|extent| extent.range.start >= first_removed) {
             self.sealed.pop_back();
         }
@@ -202,8 +205,10 @@ impl Index {
         let gone = first_kept.saturating_sub(self.active.first).min(self.active.slots.len() as u64);
         let shortened = self.sealed.iter().take_while(|extent| extent.range.start < first_kept);
         self.vacated.extend(shortened.map(|extent| extent.file).chain((gone > 0).then_some(self.segment.into())));
+
         self.active.slots.drain(..gone as usize);
         self.active.first += gone;
+
         while self.sealed.front().is_some_and(|extent| extent.range.end <= first_kept) {
             self.sealed.pop_front();
         }
@@ -232,14 +237,15 @@ impl Index {
         self.sealed.push_back(Extent { file: segment.into(), range: block.range(), source: TableSource::Disk(block) });
     }
 
-    /// Puts the extent of a cold file in the place of those that have its entries.
+    /// Replaces the extents that have the entries of a cold file by the extent of that file.
     ///
-    /// A cold file has whole extents. Only a recovery finds others that overlap it in part, because their truncation was
-    /// in a deleted segment.
+    /// A cold file has whole extents. Only a recovery finds extents that overlap the file in part, because their
+    /// truncation was in a deleted segment.
     pub(crate) fn replace(&mut self, new: Extent) {
         let from = self.sealed.partition_point(|extent| extent.range.start < new.range.start);
         let to = self.sealed.partition_point(|extent| extent.range.start < new.range.end);
         self.vacated.extend(self.sealed.drain(from..to).map(|extent| extent.file));
+
         if let Some(before) = self.sealed.range_mut(..from).next_back() {
             before.range.end = before.range.end.min(new.range.start);
         }
@@ -287,11 +293,18 @@ type TableId = (FileId, PartitionId);
 
 #[derive(Debug, Default)]
 struct Loaded {
-    tables: BTreeMap<TableId, (u64, Arc<Table>)>,
+    tables: BTreeMap<TableId, CachedTable>,
     /// Ordered by last use.
     used: BTreeMap<u64, TableId>,
     clock: u64,
     bytes: u64,
+}
+
+#[derive(Debug)]
+struct CachedTable {
+    /// [`Loaded::clock`] at the last use.
+    last_used: u64,
+    table: Arc<Table>,
 }
 
 impl TableCache {
@@ -323,26 +336,27 @@ impl TableCache {
 
 impl Loaded {
     fn touch(&mut self, id: TableId) -> Option<Arc<Table>> {
-        let (used, table) = self.tables.get_mut(&id)?;
+        let CachedTable { last_used, table } = self.tables.get_mut(&id)?;
         self.clock += 1;
-        self.used.remove(used);
+        self.used.remove(last_used);
         self.used.insert(self.clock, id);
-        *used = self.clock;
+        *last_used = self.clock;
         Some(table.clone())
     }
 
     fn insert(&mut self, id: TableId, table: Arc<Table>, budget: u64) {
         self.clock += 1;
         self.bytes += table.bytes();
-        if let Some((used, old)) = self.tables.insert(id, (self.clock, table)) {
-            self.used.remove(&used);
-            self.bytes -= old.bytes();
+        if let Some(old) = self.tables.insert(id, CachedTable { last_used: self.clock, table }) {
+            self.used.remove(&old.last_used);
+            self.bytes -= old.table.bytes();
         }
         self.used.insert(self.clock, id);
+
         while self.bytes > budget && self.tables.len() > 1 {
             let (_, oldest) = self.used.pop_first().expect("every table was used once");
-            let (_, table) = self.tables.remove(&oldest).expect("a table that was used is there");
-            self.bytes -= table.bytes();
+            let evicted = self.tables.remove(&oldest).expect("a table that was used is there");
+            self.bytes -= evicted.table.bytes();
         }
     }
 }

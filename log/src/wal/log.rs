@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use std::{fmt, future::Future, io, ops::Range, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
-/// How often a read is tried if its file is gone. Each failure takes a whole round of the cleaner within one attempt.
+/// How often a read is tried if its file is gone. An attempt fails only if a whole round of the cleaner runs during it.
 const READ_ATTEMPTS: u32 = 8;
 
 /// The log of one partition. Clones share the same log.
@@ -137,6 +137,7 @@ impl PartitionLog {
         let (done, answer) = completion();
         let first_removed = last_kept.map_or(0, |index| index + 1);
         let mut state = self.core.lock();
+
         let purged = state.log().purged;
         let next = state.log().next();
         let keeps_purged = purged.is_none_or(|purged| first_removed > purged.index);
@@ -145,6 +146,7 @@ impl PartitionLog {
             "partition {}: cannot truncate from {first_removed} on, purged up to {purged:?}",
             self.id()
         );
+
         let first_removed = first_removed.max(state.log().first());
         if first_removed >= next {
             let refused = self.push_barrier(done);
@@ -152,21 +154,22 @@ impl PartitionLog {
             self.fail_refused(refused);
             return answer;
         }
+
         let kept_hash = match state.may_truncate_from(first_removed) {
             true => first_removed.checked_sub(1).map_or(Ok([0; 16]), |kept| self.hash_at(&state, kept)),
             false => Err(io::Error::other(format!("cannot truncate the committed entry {first_removed}"))),
         };
-        let refused = match kept_hash {
-            Ok(hash) => {
-                state.truncate(first_removed, hash);
-                self.push(Op::Truncate { core: self.core.clone(), first_removed, hash, done }, Urgency::Now)
-            }
+        let hash = match kept_hash {
+            Ok(hash) => hash,
             Err(error) => {
                 drop(state);
                 done(Err(error));
                 return answer;
             }
         };
+
+        state.truncate(first_removed, hash);
+        let refused = self.push(Op::Truncate { core: self.core.clone(), first_removed, hash, done }, Urgency::Now);
         drop(state);
         self.fail_refused(refused);
         answer
@@ -185,24 +188,27 @@ impl PartitionLog {
     pub fn install(&self, upto: LogId, hash: LogHash) -> impl Future<Output = io::Result<()>> + Send + 'static {
         let (done, answer) = completion();
         let mut state = self.core.lock();
+
         if upto.index + 1 < state.log().first() || state.log().purged.is_some_and(|purged| upto.index <= purged.index) {
             let refused = self.push_barrier(done);
             drop(state);
             self.fail_refused(refused);
             return answer;
         }
-        let refused = match if upto.index < state.log().next() { self.hash_at(&state, upto.index) } else { Ok(hash) } {
-            Ok(upto_hash) => {
-                state.purge(upto, upto_hash);
-                let hash = state.log().hash;
-                self.push(Op::Purge { core: self.core.clone(), upto, upto_hash, hash, done }, Urgency::Now)
-            }
+
+        let upto_hash = if upto.index < state.log().next() { self.hash_at(&state, upto.index) } else { Ok(hash) };
+        let upto_hash = match upto_hash {
+            Ok(upto_hash) => upto_hash,
             Err(error) => {
                 drop(state);
                 done(Err(error));
                 return answer;
             }
         };
+
+        state.purge(upto, upto_hash);
+        let hash = state.log().hash;
+        let refused = self.push(Op::Purge { core: self.core.clone(), upto, upto_hash, hash, done }, Urgency::Now);
         drop(state);
         self.fail_refused(refused);
         answer
@@ -236,7 +242,8 @@ impl PartitionLog {
         self.core.lock().erase_within = time;
     }
 
-    /// Whether purged entries are still on the disk well after that time, or the cleaner has no space to remove them.
+    /// Whether purged entries are still on the disk well after the time of [`PartitionLog::erase_within`], or the cleaner
+    /// has no space to remove them.
     pub(crate) fn is_erasure_overdue(&self) -> bool {
         self.core.lock().is_erasure_overdue
     }
@@ -257,7 +264,7 @@ impl PartitionLog {
         Box::pin(self.wal.await_repair(error))
     }
 
-    /// Repeats a read whose file was deleted after it had located the entries. They were removed or relocated.
+    /// Repeats a read whose file was deleted after the read had located its entries, which were removed or relocated.
     fn read_again_if_deleted<T>(read: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let is_deleted =
             |result: &io::Result<T>| matches!(result, Err(error) if error.kind() == io::ErrorKind::NotFound);

@@ -3,52 +3,52 @@ use super::frame::{LogHash, log_hash};
 use crate::id::LogId;
 use std::{collections::VecDeque, ops::Range};
 
-/// The terms of consecutive entries, as (first index, term) for each change of term.
+/// The terms of consecutive entries, as the id of the first entry of each term.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Terms(VecDeque<(u64, u64)>);
+pub(crate) struct Terms(VecDeque<LogId>);
 
 impl Terms {
     pub(crate) fn push(&mut self, id: LogId) {
-        if self.0.back().is_none_or(|&(_, term)| term != id.term) {
-            self.0.push_back((id.index, id.term));
+        if self.0.back().is_none_or(|run| run.term != id.term) {
+            self.0.push_back(id);
         }
     }
 
     /// Adds a term for entries before all others.
     pub(crate) fn push_front(&mut self, id: LogId) {
-        self.0.push_front((id.index, id.term));
+        self.0.push_front(id);
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<u64> {
-        let after = self.0.partition_point(|&(first, _)| first <= index);
-        Some(self.0[after.checked_sub(1)?].1)
+        let after = self.0.partition_point(|run| run.index <= index);
+        Some(self.0[after.checked_sub(1)?].term)
     }
 
     pub(crate) fn truncate(&mut self, first_removed: u64) {
-        while self.0.back().is_some_and(|&(first, _)| first >= first_removed) {
+        while self.0.back().is_some_and(|run| run.index >= first_removed) {
             self.0.pop_back();
         }
     }
 
     pub(crate) fn purge(&mut self, first_kept: u64) {
-        while self.0.get(1).is_some_and(|&(first, _)| first <= first_kept) {
+        while self.0.get(1).is_some_and(|run| run.index <= first_kept) {
             self.0.pop_front();
         }
     }
 
-    /// The (first index, term) pairs of the entries in `range`. The first pair begins at the start of `range`.
-    pub(crate) fn within(&self, range: Range<u64>) -> impl Iterator<Item = (u64, u64)> {
-        let from = self.0.partition_point(|&(first, _)| first <= range.start).saturating_sub(1);
+    /// For each term, the id of its first entry in `range`.
+    pub(crate) fn within(&self, range: Range<u64>) -> impl Iterator<Item = LogId> {
         let Range { start, end } = range;
-        let runs = self.0.range(from..).take_while(move |&&(first, _)| start < end && first < end);
-        runs.map(move |&(first, term)| (first.max(start), term))
+        let from = self.0.partition_point(|run| run.index <= start).saturating_sub(1);
+        let runs = self.0.range(from..).take_while(move |run| start < end && run.index < end);
+        runs.map(move |run| LogId { term: run.term, index: run.index.max(start) })
     }
 
     /// Takes the terms of the entries in `range` from `other`. `next` is the index after the last entry.
     pub(crate) fn replace(&mut self, range: Range<u64>, other: &Terms, next: u64) {
         let after = self.part(range.end..next);
         self.truncate(range.start);
-        other.within(range).chain(after.0).for_each(|(index, term)| self.push(LogId { term, index }));
+        other.within(range).chain(after.0).for_each(|id| self.push(id));
     }
 
     /// The terms of the entries in `range`.
@@ -129,17 +129,15 @@ impl LogSummary {
     /// Removes the entries up to `upto`. `hash` is the log hash after `upto`. If `upto` is after the last entry, the
     /// log becomes empty and continues after it.
     pub(crate) fn purge(&mut self, upto: LogId, hash: LogHash) {
-        let next = self.next();
-        if upto.index + 1 >= next {
+        if upto.index + 1 >= self.next() {
             self.last = Some(upto);
             self.hash = hash;
-        }
-        // An empty log has no terms, however it became empty. Otherwise equal logs could have different footers.
-        if upto.index + 1 >= next {
-            self.terms = Terms::default()
+            // An empty log has no terms, however it became empty. Otherwise equal logs could have different footers.
+            self.terms = Terms::default();
         } else {
-            self.terms.purge(upto.index + 1)
+            self.terms.purge(upto.index + 1);
         }
+
         self.purged = Some(upto);
         self.purged_hash = hash;
     }
@@ -168,6 +166,6 @@ mod tests {
         let mut terms = Terms::default();
         terms.push(FIRST);
         assert_eq!(terms.within(1..1).count(), 0);
-        assert_eq!(terms.within(1..2).collect::<Vec<_>>(), [(1, 1)]);
+        assert_eq!(terms.within(1..2).collect::<Vec<_>>(), [LogId { term: 1, index: 1 }]);
     }
 }

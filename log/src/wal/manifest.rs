@@ -43,7 +43,7 @@ pub(crate) struct Gap {
 }
 
 impl Gap {
-    /// From the segment with this header up to `last`.
+    /// Creates the gap from the segment with the header `first` up to segment `last`.
     pub(super) fn new(first: &SegmentHeader, last: u64) -> Gap {
         Gap {
             first: first.number,
@@ -140,6 +140,7 @@ impl Triplicate for Manifest {
         bytes[40..48].copy_from_slice(&self.newest.to_le_bytes());
         bytes[48..52].copy_from_slice(&(self.gaps.len() as u32).to_le_bytes());
         // 52..76: reserved.
+
         bytes.extend(self.gaps.iter().flat_map(Gap::encode));
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         bytes
@@ -152,6 +153,7 @@ impl Triplicate for Manifest {
             && crc32c::crc32c(covered).to_le_bytes() == *crc
             && covered[4] == VERSION
             && gaps.len() as u64 == u64::from(u32_at(covered, 48)) * GAP_LEN as u64;
+
         let manifest = intact.then(|| Manifest {
             cluster: ClusterId(id_at(covered, 16)),
             node: u64_at(covered, 32),
@@ -196,6 +198,7 @@ impl ManifestStore {
             Err(NoValidCopy::Absent | NoValidCopy::Unfinished) => Manifest::empty(cluster, node),
             Err(NoValidCopy::Damaged(what)) => return Err(OpenError::Halt(Halt::Corrupt(what))),
         };
+
         let halt = if (manifest.cluster, manifest.node) != (cluster, node) {
             Halt::WrongIdentity(format!(
                 "the manifest in {} belongs to node {} of cluster {}, this is node {node} of cluster {cluster}",
@@ -246,6 +249,7 @@ impl ManifestStore {
             copies::write(disk, dir, &self.manifest, written)?;
         }
         self.written = true;
+
         if self.manifest.newest == newest {
             return Ok(());
         }
@@ -256,6 +260,8 @@ impl ManifestStore {
 
     /// Records that more segments are deleted, as [`ManifestStore::advance`] does, which must have been called before.
     pub(crate) fn add_gaps(&mut self, disk: &dyn Disk, dir: &Path, new: &[Gap]) -> io::Result<()> {
+        assert!(self.written, "revision {} must be in all copies before gaps are added", self.manifest.revision);
+
         self.manifest.add_gaps(new);
         self.manifest.revision += 1;
         copies::write(disk, dir, &self.manifest, &mut || ())

@@ -62,9 +62,10 @@ impl HotBudget {
     }
 
     /// Computes the size to which the largest tails must shrink so that all together fit into 7/8 of the limit. The
-    /// spare eighth keeps this from being needed often.
+    /// spare eighth makes such evictions rare.
     pub(crate) fn tail_limit(&self, mut tails: Vec<u64>) -> u64 {
         tails.sort_unstable();
+
         let mut left = self.per_node - self.per_node / 8;
         let mut above = tails.len() as u64;
         for tail in tails {
@@ -74,6 +75,7 @@ impl HotBudget {
             left -= tail;
             above -= 1;
         }
+
         left.checked_div(above).unwrap_or(u64::MAX)
     }
 }
@@ -205,12 +207,13 @@ impl State {
     pub(crate) fn locate(&self, range: Range<u64>, max_bytes: u64) -> Vec<ReadSource> {
         let mut index = range.start.max(self.log.first());
         let end = range.end.min(self.log.next());
+
         let mut found = Vec::new();
         let mut bytes = 0;
         while index < end {
             let (located, len) = match self.hot_at(index) {
                 Some(hot) => (ReadSource::Hot(hot.entry.clone()), hot.entry.payload.len() as u64),
-                None => match self.found(index) {
+                None => match self.locate_on_disk(index) {
                     EntryLocation::Frame(location) => {
                         let id = self.log.log_id(index).expect("the index is between the first and the next");
                         (ReadSource::Frame(id, location), location.len.into())
@@ -225,6 +228,7 @@ impl State {
                     }
                 },
             };
+
             bytes += len;
             if bytes > max_bytes && !found.is_empty() {
                 break;
@@ -235,7 +239,7 @@ impl State {
         found
     }
 
-    fn found(&self, index: u64) -> EntryLocation<'_> {
+    fn locate_on_disk(&self, index: u64) -> EntryLocation<'_> {
         let found = self.durable.index.get(index).filter(|_| index < self.stable_end());
         found.unwrap_or_else(|| {
             panic!(
@@ -255,7 +259,7 @@ impl State {
     /// Where to find the log hash after the entry at `index`, which must be in the log or be the last purged one.
     pub(crate) fn hash_at(&self, index: u64) -> HashLocation {
         let known = self.log.hash_at(index).or_else(|| self.hot_at(index).map(|hot| hot.hash));
-        known.map_or_else(|| self.found(index).into(), HashLocation::Known)
+        known.map_or_else(|| self.locate_on_disk(index).into(), HashLocation::Known)
     }
 
     // Changes of the logical log, by callers.
@@ -271,6 +275,7 @@ impl State {
                 self.log.last
             );
             self.log.append(entry.id, entry.crc);
+
             let entry = HotEntry { entry, hash: self.log.hash };
             self.hot_bytes += entry.cost();
             self.budget.used.fetch_add(entry.cost(), Ordering::Relaxed);
@@ -291,6 +296,7 @@ impl State {
             let gone = self.hot.pop_back();
             self.release(gone);
         }
+
         self.log.truncate(first_removed, hash);
         self.truncating_from =
             if self.truncating == 0 { first_removed } else { self.truncating_from.min(first_removed) };
@@ -383,7 +389,7 @@ impl State {
         }
     }
 
-    /// Subtracts an entry that left the hot tail from its size.
+    /// Subtracts the cost of a removed entry from the size of the hot tail.
     fn release(&mut self, gone: Option<HotEntry>) {
         let cost = gone.expect("the hot tail is not empty").cost();
         self.hot_bytes -= cost;

@@ -29,8 +29,9 @@
 //! of a partition run in the order of its calls.
 //! **Invariant** (R4): operations on a partition reach the disk in the order of the calls. A vote is on disk before any
 //! entry that is appended after it.
-//! **Invariant** (R6, R13): synced bytes never change, but a damaged payload is written again as it was (`damage`). A conflict in a Raft log is resolved by a truncation frame. A
-//! file is cut only in recovery, only after its last valid batch, and is never appended to afterwards.
+//! **Invariant** (R6, R13): synced bytes never change, but a damaged payload is written again as it was (`damage`). A
+//! conflict in a Raft log is resolved by a truncation frame. A file is cut only in recovery, only after its last valid
+//! batch, and is never appended to afterwards.
 //! **Invariant** (R9): only unacknowledged data is ever cut. If durable data is damaged, the WAL does not open and
 //! leaves every byte as it is.
 //! **Invariant** (R15): the first error of a write, a sync or a rename stops the writer and halts the node.
@@ -285,6 +286,7 @@ impl Wal {
         let mut recovered = recover::recover(files, Depth::Footers)?;
         let supply = Supply::new(options.supply, options.segment_bytes);
         let ready = recovered.repair(files, &supply)?;
+
         let hot = HotBudget::new(options.hot_tail_bytes, options.hot_tail_total_bytes);
         let core = |(id, durable)| (id, Core::new(id, State::new(durable, hot.clone())));
         let stats = WalStats {
@@ -311,6 +313,7 @@ impl Wal {
             room: AtomicU64::new(0),
             lock: Mutex::default(),
         });
+
         let disk_timer = Arc::new(DiskTimer::default());
         let writer = Writer {
             shared: shared.clone(),
@@ -325,6 +328,7 @@ impl Wal {
             waiting: Vec::new(),
             idle: IdleState::default(),
         };
+
         let (stopping, stopped) = oneshot::channel();
         let (ended, supplier) = oneshot::channel();
         match options.supply {
@@ -334,6 +338,7 @@ impl Wal {
         let (ended, cleaner) = oneshot::channel();
         world::spawn_dedicated("wal-cleaner", Cleaner::new(shared.clone(), options.clone()).run(ended));
         world::spawn_dedicated("wal", writer.run([supplier, cleaner], stopping));
+
         Ok(Wal { inner: Arc::new(Inner { options, shared, disk_timer, stopped: stopped.shared() }) })
     }
 
@@ -445,14 +450,14 @@ impl Wal {
         self.inner.shared.supply.keep_free(bytes);
     }
 
-    /// Gives up a preallocated file soon, for a caller that needs space to free more of it.
+    /// Asks the supplier to delete a preallocated file, for a caller that needs space in order to free more.
     pub(crate) fn request_space(&self) {
         self.inner.shared.supply.request_space();
     }
 
     /// Writes the committed positions now, instead of along with the next batch. Does not wait for that.
     pub(crate) fn write_committed_positions(&self) {
-        // A writer that has stopped has halted the node, or has written them.
+        // If the writer has stopped, it has halted the node or has written the positions already.
         drop(self.push(Op::WriteCommitted, Urgency::Now));
     }
 

@@ -52,6 +52,20 @@ pub struct OfflinePartition {
     pub log_hash: LogHash,
 }
 
+impl OfflinePartition {
+    fn new(id: PartitionId, state: &State) -> Self {
+        OfflinePartition {
+            id,
+            vote: state.vote(),
+            committed: state.committed(),
+            last_before_reset: state.durable().last_before_reset,
+            purged: state.log().purged,
+            last: state.log().last,
+            log_hash: state.log().hash,
+        }
+    }
+}
+
 /// Locks a data directory, so that no node can open it. `None` if the directory does not exist.
 ///
 /// # Errors
@@ -80,10 +94,12 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path, depth: Depth) -> Result<OfflineWal, Op
     Identity::read(disk.as_ref(), dir)?;
     let lock = identity::lock(disk.as_ref(), dir)?;
     let identity = Identity::read(disk.as_ref(), dir)?;
+
     let segments = Segments::new(disk.clone(), dir);
     let tables = TableCache::new(0);
     let files = Files { segments: &segments, tables: &tables, cluster: identity.cluster, node: identity.node };
     let RecoveredWal { replay, listed, lost, unreadable, .. } = recover::recover(files, depth)?;
+
     let peers = replay.peers.into_values().collect();
     let hot = HotBudget::new(0, 0);
     let state = |(id, durable)| (id, State::new(durable, hot.clone()));
@@ -104,19 +120,10 @@ impl OfflineWal {
 
     /// All partitions, in order.
     pub fn partitions(&self) -> Vec<OfflinePartition> {
-        let view = |(&id, state): (&PartitionId, &State)| OfflinePartition {
-            id,
-            vote: state.vote(),
-            committed: state.committed(),
-            last_before_reset: state.durable().last_before_reset,
-            purged: state.log().purged,
-            last: state.log().last,
-            log_hash: state.log().hash,
-        };
-        self.partitions.iter().map(view).collect()
+        self.partitions.iter().map(|(&id, state)| OfflinePartition::new(id, state)).collect()
     }
 
-    /// Says that frames were skipped. No later frame may tell what they were.
+    /// A warning if frames were skipped. There may be no later frame that shows what was lost.
     pub(crate) fn warning(&self) -> Option<String> {
         let LostFrames { segment, offset, .. } = self.lost.as_ref()?;
         Some(format!(
@@ -135,9 +142,10 @@ impl OfflineWal {
     pub fn entries(&self, partition: PartitionId, mut range: Range<u64>, max_bytes: u64) -> io::Result<Vec<WalEntry>> {
         let Some(state) = self.partitions.get(&partition) else { return Ok(Vec::new()) };
         let first = range.start.max(state.log().first());
+
         if let Some(why) = self.unreadable.get(&partition) {
             let index = &state.durable().index;
-            // A deleted segment may have replaced it by an entry that is lost.
+            // A deleted segment may have replaced the first entry by one that is lost.
             let is_doubtful =
                 index.segment_of(first).is_some_and(|segment| self.manifest.next_deleted(segment).is_some());
             if is_doubtful || index.get(first).and(state.log().log_id(first)).is_none() {
@@ -145,6 +153,7 @@ impl OfflineWal {
             }
             range.end = range.end.min(first + 1);
         }
+
         let OfflineWal { identity: Identity { cluster, node, .. }, segments, tables, .. } = self;
         let reader = Reader { files: Files { segments, tables, cluster: *cluster, node: *node }, partition };
         let read = |range| reader.entries(state.locate(range, max_bytes), max_bytes);

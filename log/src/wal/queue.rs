@@ -77,6 +77,7 @@ impl<T> Queue<T> {
             state.urgent = true;
             state.waker.take()
         };
+
         wake(waker);
         Ok(())
     }
@@ -129,6 +130,7 @@ impl<T> Queue<T> {
 
     /// Moves all items into `into`, which must be empty, without waiting: for a writer that has other work.
     pub(crate) fn take_now(&self, into: &mut Vec<T>) -> TakeResult {
+        assert!(into.is_empty(), "take_now was called with {} unprocessed items", into.len());
         Self::move_all(&mut self.lock(), into)
     }
 

@@ -111,10 +111,12 @@ impl Reader<'_> {
         if let Some(table) = self.read_table(holder, block)? {
             return Ok(table);
         }
+
         let path = self.files.segments.path(holder);
         let what =
             format!("{} at byte {}: the table of {} does not verify", path.display(), block.at.offset, self.partition);
         tracing::warn!(what, "reading the frames instead");
+
         let found = match file {
             FileId::Segment(segment) => self.table_of_frames(segment, block)?,
             FileId::Cold(_) => self.table_of_cold_file(file, block)?,
@@ -128,13 +130,13 @@ impl Reader<'_> {
         let file = segments.reader(segment)?;
         let Ok(header) = segments.header(segment)? else { return Ok(None) };
         let mut scan = Scan::new(&*file, Origin { cluster, node, segment }, header.first_sequence)?;
+
         let mut slots = BTreeMap::new();
         loop {
             match scan.next_batch() {
                 Ok(batch) => {
-                    let ours = |frame: &&ScannedFrame| frame.header.partition == self.partition.0;
-                    for ScannedFrame { offset, header, .. } in batch.frames.iter().filter(ours) {
-                        if matches!(header.kind, Kind::Blank | Kind::Membership | Kind::Entry) {
+                    for ScannedFrame { offset, header, .. } in &batch.frames {
+                        if header.partition == self.partition.0 && header.kind.is_entry() {
                             // The last frame of an index wins: earlier ones were truncated.
                             slots.insert(header.index, Slot::new(*offset, header.len).encode());
                         }
@@ -145,11 +147,12 @@ impl Reader<'_> {
                 Err(_) => break,
             }
         }
+
         let bytes: Vec<u8> = slots.range(block.range()).flat_map(|(_, slot)| *slot).collect();
         Ok(decode_table(&bytes, block))
     }
 
-    /// The same for a cold file, whose frames follow the table and each other.
+    /// Rebuilds the table of a cold file from its frames, which follow the table without gaps.
     fn table_of_cold_file(&self, file: FileId, block: &TableBlock) -> io::Result<Option<Table>> {
         let mut bytes = Vec::new();
         let mut offset = block.end();
@@ -166,6 +169,7 @@ impl Reader<'_> {
         let mut bytes = BytesMut::zeroed((end(last) - first.offset) as usize);
         self.files.segments.reader(first.file)?.read_exact_at(first.offset, &mut bytes)?;
         let bytes = bytes.freeze();
+
         for &(id, location) in run {
             let at = (location.offset - first.offset) as usize;
             entries.push(self.entry(bytes.slice(at..at + frame_len(location.len.into()) as usize), id, location)?);
@@ -191,6 +195,7 @@ impl Reader<'_> {
                 ),
             ));
         }
+
         let payload = frame.slice(HEADER_LEN..HEADER_LEN + header.len as usize);
         if crc32c::crc32c(&payload) != header.crc {
             let what = self.damaged(location, format!("the checksum of the payload of entry {id} does not match"));
@@ -198,6 +203,7 @@ impl Reader<'_> {
                 DamagedPayload { partition: self.partition, id, crc: header.crc, location, what: what.to_string() };
             return Err(io::Error::new(io::ErrorKind::InvalidData, damaged));
         }
+
         Ok(WalEntry { id, kind, payload, crc: header.crc })
     }
 
@@ -244,6 +250,7 @@ impl Run<'_> {
         if !self.takes(location.len.into()) {
             return Ok(());
         }
+
         if !self.frames.last().is_none_or(|&(_, last)| can_join(self.frames[0].1, last, location)) {
             self.flush()?;
         }

@@ -30,8 +30,8 @@ use std::{collections::BTreeMap, io, path::Path};
 pub(crate) enum Depth {
     /// The footers, if they verify.
     Footers,
-    /// The same, and no payload of an entry that is known to be durable. Each is verified when it is read. Damage to single logs
-    /// is no error. Only for tools, which write nothing.
+    /// The footers, too, but no payload of an entry that is known to be durable: each is verified when it is read. Damage
+    /// to single logs is no error. Only for tools, which write nothing.
     Headers,
     /// Every frame. The footers are compared with them.
     Frames,
@@ -73,17 +73,19 @@ pub(super) struct NewestSegment {
 
 /// Reads and verifies the WAL of a node.
 pub(crate) fn recover(files: Files<'_>, depth: Depth) -> Result<RecoveredWal, OpenError> {
-    let [numbers, cold] = file_numbers(files.segments)?;
-    let (disk, dir) = (files.segments.disk(), files.segments.data_dir());
+    let FileNumbers { segments: numbers, cold } = file_numbers(files.segments)?;
+    let disk = files.segments.disk();
+    let dir = files.segments.data_dir();
     let manifest = ManifestStore::check(disk, dir, files.cluster, files.node, numbers.last().copied().unwrap_or(0))?;
     let mut listed = manifest.get().clone();
     let (deleted, numbers): (Vec<u64>, Vec<u64>) = numbers.iter().partition(|number| listed.gap_of(**number).is_some());
+
     let mut skipped = String::new();
     let Recovery { mut replay, mark, newest, lost, .. } = loop {
         let mut recovery = Recovery::new(files, depth);
         match recovery.replay_segments(&listed, &numbers) {
             Ok(()) => break recovery,
-            // As if it were deleted: a later footer has the state, and the check below finds the logs that need it.
+            // Treat the segment as deleted: a later footer has the state, and the check below finds the logs that need it.
             Err(OpenError::Halt(Halt::Corrupt(why)))
                 if depth == Depth::Headers && numbers.last() > Some(&(recovery.current + 1)) =>
             {
@@ -93,6 +95,7 @@ pub(crate) fn recover(files: Files<'_>, depth: Depth) -> Result<RecoveredWal, Op
             Err(error) => return Err(error),
         }
     };
+
     let damaged = cold::recover(files, &cold, depth, &mut replay.partitions)?;
     let mut unreadable = BTreeMap::new();
     for (partition, error) in replay.check(files, &listed) {
@@ -106,10 +109,11 @@ pub(crate) fn recover(files: Files<'_>, depth: Depth) -> Result<RecoveredWal, Op
         }
         unreadable.insert(partition, what + &skipped);
     }
+
     Ok(RecoveredWal { replay, manifest, mark, newest, deleted, cold, listed, lost, unreadable })
 }
 
-/// The header of the segment after `number`. If that one was deleted, the manifest has what it said about `number`.
+/// The header of the segment after `number`. If that segment was deleted, the manifest has what its header said.
 pub(super) fn successor(files: Files<'_>, manifest: &Manifest, number: u64) -> Result<SegmentHeader, OpenError> {
     let Some(gap) = manifest.gap_of(number + 1) else { return read_header(files, number + 1) };
     let at = |offset| Position { segment: number, offset };
@@ -120,7 +124,7 @@ pub(super) fn successor(files: Files<'_>, manifest: &Manifest, number: u64) -> R
         first_sequence: gap.previous_sequence.saturating_add(1),
         previous: Mark { at: at(gap.previous_end), sequence: gap.previous_sequence },
         footer: at(gap.previous_footer),
-        // No frames follow that could need them.
+        // No frames follow that could need the links.
         links: Links::default(),
     })
 }
@@ -144,6 +148,7 @@ fn read_header(files: Files<'_>, number: u64) -> Result<SegmentHeader, OpenError
             path.display()
         ))),
     })?;
+
     if (header.cluster, header.node) != (files.cluster, files.node) {
         return Err(OpenError::Halt(Halt::WrongIdentity(format!(
             "{} was written by node {} of cluster {}, this is node {} of cluster {}",
@@ -161,17 +166,27 @@ fn read_header(files: Files<'_>, number: u64) -> Result<SegmentHeader, OpenError
     Ok(header)
 }
 
-/// The numbers of all segments, and those of all cold files, in order.
-fn file_numbers(segments: &Segments) -> Result<[Vec<u64>; 2], OpenError> {
+/// The numbers of the files in the directory of a WAL, ascending.
+#[derive(Default)]
+struct FileNumbers {
+    segments: Vec<u64>,
+    cold: Vec<u64>,
+}
+
+fn file_numbers(segments: &Segments) -> Result<FileNumbers, OpenError> {
     let dir = segments.dir();
     if !segments.disk().exists(dir).map_err(io_error("cannot look for", dir))? {
-        return Ok(Default::default());
+        return Ok(FileNumbers::default());
     }
+
     let names = segments.disk().list(dir).map_err(io_error("cannot list", dir))?;
-    let mut numbers = [Vec::new(), Vec::new()];
+    let mut numbers = FileNumbers::default();
     // The names are sorted, and their numbers have the same length.
     for file in names.iter().filter_map(|name| FileId::parse(name)) {
-        numbers[usize::from(matches!(file, FileId::Cold(_)))].push(file.number());
+        match file {
+            FileId::Segment(number) => numbers.segments.push(number),
+            FileId::Cold(number) => numbers.cold.push(number),
+        }
     }
     Ok(numbers)
 }
@@ -200,11 +215,13 @@ impl SealedSegment {
     /// Finds the end and the footer of a segment in the header of the next one. `None` if the header contradicts the
     /// segment.
     pub(super) fn new(number: u64, first_sequence: u64, next: &SegmentHeader) -> Option<SealedSegment> {
-        let (end, footer) = (next.previous, next.footer);
+        let end = next.previous;
+        let footer = next.footer;
         if end.at.segment != number || end.at.offset < SEGMENT_HEADER_LEN {
             return None;
         }
-        let (end_of_frames, frames_behind) = match footer {
+
+        let (end_of_frames, footer_frames) = match footer {
             Position { segment, offset }
                 if segment == number && offset >= SEGMENT_HEADER_LEN && offset < end.at.offset =>
             {
@@ -213,13 +230,14 @@ impl SealedSegment {
             Position { segment, offset: SEGMENT_HEADER_LEN } if segment == next.number => (end.at.offset, 0),
             _ => return None,
         };
+
         let range = FrameRange {
             segment: number,
             end: end_of_frames,
             first_sequence,
-            last_sequence: end.sequence.checked_sub(frames_behind)?,
+            last_sequence: end.sequence.checked_sub(footer_frames)?,
         };
-        let last = frames_behind > 0;
+        let last = footer_frames > 0;
         (range.last_sequence.checked_add(1)? >= range.first_sequence).then_some(SealedSegment { range, footer, last })
     }
 
@@ -228,6 +246,7 @@ impl SealedSegment {
         let at = self.footer;
         let file = files.segments.reader(at.segment)?;
         let origin = Origin { cluster: files.cluster, node: files.node, segment: at.segment };
+
         if at.segment == next.number {
             // A footer in the newest segment may be torn, and would then be cut. So all of it must verify before
             // anything relies on it.
@@ -247,7 +266,7 @@ impl<'a> Recovery<'a> {
 
     /// Replays the listed segments. `numbers`: those that have a file, ascending.
     fn replay_segments(&mut self, listed: &Manifest, numbers: &[u64]) -> Result<(), OpenError> {
-        let Recovery { files, depth, .. } = *self;
+        let files = self.files;
         let highest = numbers.last().copied().unwrap_or(0);
         if let Some(missing) = listed.segments(highest).find(|number| numbers.binary_search(number).is_err()) {
             self.current = missing;
@@ -256,27 +275,23 @@ impl<'a> Recovery<'a> {
                 files.segments.path(missing).display()
             ))));
         }
-        let or_rebuild = |number, header| match header {
-            // Without a first frame, the newest segment may have lost any number of them.
-            Err(OpenError::Halt(Halt::Corrupt(_)))
-                if depth == Depth::Headers && (number != highest || has_first_frame(files, number)) =>
-            {
-                Ok(rebuild_header(files, number))
-            }
-            header => header,
-        };
+
         let mut previous = Mark::default();
         let mut next: Option<SegmentHeader> = None;
         for number in listed.segments(highest) {
             self.current = number;
             let found = next.filter(|next| next.number == number);
-            let found = or_rebuild(number, found.map_or_else(|| read_header(files, number), Ok))?;
+            let found = found.map_or_else(|| read_header(files, number), Ok);
+            let found = self.rebuild_if_corrupt(found, number, highest)?;
             let follows_gap = listed.gap_of(number - 1).is_some() && number != highest;
             match follows_gap {
                 true => self.replay.skip_to(number),
                 false => self.check_follows(number, &found, previous)?,
             }
-            next = (number != highest).then(|| or_rebuild(number + 1, successor(files, listed, number))).transpose()?;
+
+            next = (number != highest)
+                .then(|| self.rebuild_if_corrupt(successor(files, listed, number), number + 1, highest))
+                .transpose()?;
             self.replay.first_sequence = found.first_sequence;
             let end = match &next {
                 Some(next) => self.recover_sealed(number, next, follows_gap)?,
@@ -285,6 +300,25 @@ impl<'a> Recovery<'a> {
             previous = Mark { at: Position { segment: number, offset: end }, sequence: self.replay.sequence - 1 };
         }
         Ok(())
+    }
+
+    /// With [`Depth::Headers`], replaces the corrupt header of segment `number` by a rebuilt one. `highest` is the number
+    /// of the newest segment.
+    fn rebuild_if_corrupt(
+        &self,
+        header: Result<SegmentHeader, OpenError>,
+        number: u64,
+        highest: u64,
+    ) -> Result<SegmentHeader, OpenError> {
+        match header {
+            // Without a first frame, the newest segment may have lost any number of frames.
+            Err(OpenError::Halt(Halt::Corrupt(_)))
+                if self.depth == Depth::Headers && (number != highest || has_first_frame(self.files, number)) =>
+            {
+                Ok(rebuild_header(self.files, number))
+            }
+            header => header,
+        }
     }
 
     /// Checks that the header of a segment continues the segments before it.
@@ -310,12 +344,14 @@ impl<'a> Recovery<'a> {
         let sealed = SealedSegment::new(number, self.replay.first_sequence, next).ok_or_else(|| {
             corrupt(&self.files.segments.path(next.number), 0, "the segment header contradicts the segment before it")
         })?;
+
         if self.depth != Depth::Frames || follows_gap {
             let at = sealed.footer;
             match sealed.read_footer(self.files, next) {
                 Ok(footer) => {
                     let restored = self.replay.restore(footer, sealed.range, sealed.last);
-                    restored.map_err(|what| corrupt(&self.files.segments.path(at.segment), at.offset, &what))?;
+                    let holder = self.files.segments.path(at.segment);
+                    restored.map_err(|mismatch| corrupt(&holder, at.offset, &mismatch.to_string()))?;
                     return Ok(next.previous.at.offset);
                 }
                 Err(ScanError::Damage { offset, what }) if !follows_gap => tracing::warn!(
@@ -325,6 +361,7 @@ impl<'a> Recovery<'a> {
                 Err(stop) => return Err(stop_error(&self.files.segments.path(at.segment), stop)),
             }
         }
+
         self.replay_frames(number, next, &sealed)
     }
 
@@ -337,10 +374,12 @@ impl<'a> Recovery<'a> {
         if self.depth == Depth::Headers {
             scan.unverified_below = sealed.range.end;
         }
+
         while scan.offset() < sealed.range.end {
             let batch = scan.next_batch().map_err(|stop| stop_error(&path, stop))?;
             self.replay_batch(&path, number, batch)?;
         }
+
         if sealed.last {
             match scan.next_batch() {
                 Ok(batch) => self.replay_batch(&path, number, batch)?,
@@ -359,6 +398,7 @@ impl<'a> Recovery<'a> {
                 Err(stop) => return Err(stop_error(&path, stop)),
             }
         }
+
         let carried = !sealed.last;
         self.replay.carried = carried.then(|| self.replay.footer(sealed.range));
         self.replay.seal();
@@ -373,12 +413,14 @@ impl<'a> Recovery<'a> {
         let file = self.files.segments.reader(number).map_err(io_error("cannot open", &path))?;
         let mut scan =
             Scan::new(&*file, self.origin(number), self.replay.sequence).map_err(io_error("cannot read", &path))?;
+
         let mut durable = Mark::default();
         if self.depth == Depth::Headers {
             let mark = scan.rest().map_err(io_error("cannot read", &path))?.mark;
             durable = mark.filter(|mark| mark.at.segment == number).unwrap_or_default();
             scan.unverified_below = durable.at.offset;
         }
+
         let mut closed = false;
         let mut footer = None;
         let damage = loop {
@@ -403,6 +445,7 @@ impl<'a> Recovery<'a> {
             }
         };
         self.lost.iter().for_each(|lost| lost.finish(&mut self.replay));
+
         let end = scan.offset();
         // The footer at the start was durable before the file got its name, so it cannot be torn.
         if end == SEGMENT_HEADER_LEN && footer_before.segment == number {

@@ -7,7 +7,7 @@ use super::{
     recover::{NewestSegment, RecoveredWal, disk_failed, io_error},
     replay::Files,
     segment::{FileId, Links, SEGMENT_HEADER_LEN, SegmentHeader, Segments, is_unfinished},
-    supply::{self, Supply},
+    supply::{self, NewSegment, Supply},
     writer::SegmentState,
 };
 use crate::{error::OpenError, world::DiskFile};
@@ -37,7 +37,8 @@ impl RecoveredWal {
         remove_unfinished(segments)?;
         segments.disk().create_dir_all(dir).map_err(disk_failed("create", dir))?;
         supply.open(segments).map_err(io_error("cannot look at", dir))?;
-        let Some(newest) = self.newest else { return self.first(files, supply) };
+
+        let Some(newest) = self.newest else { return self.create_first_segment(files, supply) };
         let path = segments.path(newest.number);
         let file = segments.disk().open(&path).map_err(io_error("cannot open", &path))?;
         if !newest.closed && newest.len > newest.end {
@@ -46,11 +47,13 @@ impl RecoveredWal {
         self.rewrite_unmarked(&*file, newest).map_err(disk_failed("write", &path))?;
         file.sync_all().map_err(disk_failed("sync", &path))?;
         segments.disk().sync_dir(dir).map_err(disk_failed("sync", dir))?;
+
         // A crash may have come before the segment was added to the manifest. Add it only now, because before the sync
         // a power cut could still remove the name of the segment.
-        self.note(segments, newest.number)?;
-        // Only now, because all copies of the manifest must have their gap.
+        self.record_newest(segments, newest.number)?;
+        // Remove deleted segments only now, because all copies of the manifest must have their gap.
         self.deleted.iter().for_each(|number| segments.remove(FileId::Segment(*number)));
+
         let at = Position { segment: newest.number, offset: newest.end };
         let tail = self.tail(files, Mark { at, sequence: self.replay.sequence - 1 });
         let footer = newest.footer.map(|offset| Position { offset, ..at });
@@ -67,7 +70,7 @@ impl RecoveredWal {
     }
 
     /// Creates the first segment of a new log.
-    fn first(&mut self, files: Files<'_>, supply: &Supply) -> Result<WriterStart, OpenError> {
+    fn create_first_segment(&mut self, files: Files<'_>, supply: &Supply) -> Result<WriterStart, OpenError> {
         let at = Position { segment: 1, offset: SEGMENT_HEADER_LEN };
         let header = SegmentHeader {
             cluster: files.cluster,
@@ -78,10 +81,12 @@ impl RecoveredWal {
             footer: Position::default(),
             links: Links::default(),
         };
+
         let path = files.segments.path(at.segment);
-        let fresh = supply.new_segment(files.segments, &header, &[], 0, None);
-        let (file, capacity) = fresh.map_err(disk_failed("create", &path))?;
-        self.note(files.segments, at.segment)?;
+        let created = supply.new_segment(files.segments, &header, &[], 0, None);
+        let NewSegment { file, capacity } = created.map_err(disk_failed("create", &path))?;
+        self.record_newest(files.segments, at.segment)?;
+
         let tail = self.tail(files, Mark { at, ..Mark::default() });
         Ok(WriterStart {
             file,
@@ -93,7 +98,7 @@ impl RecoveredWal {
     }
 
     /// Records the newest segment in the manifest.
-    fn note(&mut self, segments: &Segments, newest: u64) -> Result<(), OpenError> {
+    fn record_newest(&mut self, segments: &Segments, newest: u64) -> Result<(), OpenError> {
         let dir = segments.data_dir();
         self.manifest
             .advance(segments.disk(), dir, newest, &mut || ())
@@ -114,8 +119,7 @@ impl RecoveredWal {
     /// Rewrites the bytes after the last mark. If a sync failed before the restart, these pages may be marked clean
     /// although they were never written, and another sync would skip them.
     fn rewrite_unmarked(&self, file: &dyn DiskFile, newest: NewestSegment) -> io::Result<()> {
-        let marked = if self.mark.at.segment == newest.number { self.mark.at.offset } else { SEGMENT_HEADER_LEN };
-        let mut at = marked;
+        let mut at = if self.mark.at.segment == newest.number { self.mark.at.offset } else { SEGMENT_HEADER_LEN };
         while at < newest.end {
             let mut bytes = vec![0; (newest.end - at).min(REWRITE) as usize];
             file.read_exact_at(at, &mut bytes)?;
@@ -141,10 +145,12 @@ impl RecoveredWal {
 
 /// Removes files whose creation a crash interrupted.
 fn remove_unfinished(segments: &Segments) -> Result<(), OpenError> {
-    let (disk, dir) = (segments.disk(), segments.dir());
+    let disk = segments.disk();
+    let dir = segments.dir();
     if !disk.exists(dir).map_err(io_error("cannot look for", dir))? {
         return Ok(());
     }
+
     for name in disk.list(dir).map_err(io_error("cannot list", dir))? {
         if is_unfinished(&name) || supply::is_unfinished(&name) {
             disk.remove_file(&dir.join(&name)).map_err(disk_failed("remove", &dir.join(&name)))?;

@@ -4,13 +4,14 @@
 //!
 //! Deleted segments leave gaps. The footer after a gap has the state of all partitions, but the entries of the gap stay
 //! unknown, and so do its truncations. Any entry that this affects was removed or relocated later, or its segment would
-//! not have been deleted. So after a gap, replay believes the frames that remove entries, and the logs are checked only at the end.
+//! not have been deleted. So after a gap, replay trusts the frames that remove entries, and the logs are checked only at
+//! the end.
 use super::{
     PeerIdentity,
     batch::{BATCH_HEADER_LEN, Chain},
-    durable::DurableState,
+    durable::{DurableState, IndexMismatch},
     footer::{FOOTER_FRAMES, FooterBuilder, FrameRange, segment_of},
-    frame::{BATCHES, FOOTERS, Kind, LogHash, PEERS, link, log_hash},
+    frame::{BATCHES, FOOTERS, Header, Kind, LogHash, PEERS, link, log_hash},
     index::{Slot, TableCache},
     manifest::Manifest,
     payload::{decode_peer, decode_purge, decode_vote},
@@ -53,7 +54,7 @@ pub(crate) enum FooterLink {
     Chain,
     /// The footer at the start of the segment, which belongs to the segment before. The value is its link.
     Link(u64),
-    /// The same, but that footer does not verify, or the segment before was deleted. Any link is accepted.
+    /// Any link is accepted: the footer at the start of the segment does not verify, or the segment before was deleted.
     Any,
 }
 
@@ -87,22 +88,27 @@ impl From<io::Error> for ReplayError {
     }
 }
 
+/// Why an intact footer does not fit the segments before it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FooterMismatch {
+    #[error("the footer covers {found:?}, expected {expected:?}")]
+    Range { found: FrameRange, expected: FrameRange },
+    #[error("the footer does not link to the one before it")]
+    Link,
+    #[error("the footer contradicts earlier segments for {partition}: {mismatch}")]
+    Log { partition: PartitionId, mismatch: IndexMismatch },
+    #[error("the footer lacks {0} partitions of earlier segments")]
+    MissingPartitions(usize),
+}
+
 /// The files of a WAL, and the owner that they must have.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Files<'a> {
     pub segments: &'a Segments,
     pub tables: &'a TableCache,
     pub cluster: ClusterId,
     pub node: NodeId,
 }
-
-impl Clone for Files<'_> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl Copy for Files<'_> {}
 
 impl Replay {
     pub(crate) fn new() -> Self {
@@ -122,16 +128,14 @@ impl Replay {
 
     /// Continues after deleted segments, with the footer of `segment`.
     pub(crate) fn skip_to(&mut self, segment: u64) {
-        (self.after_gap, self.next_footer) = (Some(segment), FooterLink::Any);
+        self.after_gap = Some(segment);
+        self.next_footer = FooterLink::Any;
     }
 
     /// The logs in which an entry has no location, or not the right one.
     pub(crate) fn check(&self, files: Files<'_>, manifest: &Manifest) -> BTreeMap<PartitionId, ReplayError> {
-        let check = |partition, durable: &DurableState| {
-            durable.check().map_err(|what| format!("partition {partition}: {what}"))?;
-            check_gaps(&Reader { files, partition }, durable, manifest)
-        };
-        self.partitions.iter().filter_map(|(&id, durable)| Some((id, check(id, durable).err()?))).collect()
+        let checked = self.partitions.iter().map(|(&id, durable)| (id, check_log(files, id, durable, manifest)));
+        checked.filter_map(|(id, result)| Some((id, result.err()?))).collect()
     }
 
     pub(crate) fn links(&self) -> Links {
@@ -158,48 +162,56 @@ impl Replay {
         }
     }
 
-    /// Applies a footer instead of the frames in `range`. `last` tells whether it is the last batch of its segment, and
-    /// not the first one of the next.
-    pub(crate) fn restore(&mut self, footer: ScannedFooter, range: FrameRange, last: bool) -> Result<(), String> {
-        let ScannedFooter { directory, batches, footers } = footer;
+    /// Applies a footer instead of the frames in `range`. `last` tells whether the footer is the last batch of its
+    /// segment, and not the first one of the next.
+    pub(crate) fn restore(
+        &mut self,
+        footer: ScannedFooter,
+        range: FrameRange,
+        last: bool,
+    ) -> Result<(), FooterMismatch> {
+        let ScannedFooter { directory, links, next_links } = footer;
         self.carried = None;
+
         if directory.range != range {
-            return Err(format!("the footer covers {:?}, expected {range:?}", directory.range));
+            return Err(FooterMismatch::Range { found: directory.range, expected: range });
         }
         let before = match self.next_footer {
             FooterLink::Chain => Some(self.chain(FOOTERS).link),
             FooterLink::Link(link) => Some(link),
             FooterLink::Any => None,
         };
-        if before.is_some_and(|before| footers.0 != before) {
-            return Err("the footer does not link to the one before it".into());
+        if before.is_some_and(|before| links.footers != before) {
+            return Err(FooterMismatch::Link);
         }
-        let mut known = self.partitions.len();
+
+        let mut missing = self.partitions.len();
         for part in directory.partitions {
             let id = part.id;
             let link = part.link;
             let hash = part.log.hash;
-            let new = !self.partitions.contains_key(&id);
+            let was_known = self.partitions.contains_key(&id);
             let durable = self.partitions.entry(id).or_default();
             durable.restore(range.segment, part);
             if self.after_gap.is_none() {
-                let checked = durable.check_bounds();
-                checked.map_err(|what| format!("the footer contradicts earlier segments for {id}: {what}"))?;
+                durable.check_bounds().map_err(|mismatch| FooterMismatch::Log { partition: id, mismatch })?;
             }
             self.chains.insert(id.0, Chain { link, hash });
-            known -= usize::from(!new);
+            missing -= usize::from(was_known);
         }
-        if known != 0 {
-            return Err(format!("the footer lacks {known} partitions of earlier segments"));
+        if missing != 0 {
+            return Err(FooterMismatch::MissingPartitions(missing));
         }
+
         self.peers = directory.peers.into_iter().map(|peer| (peer.node, peer)).collect();
         self.chains.insert(PEERS, Chain { link: directory.peers_link, ..Chain::default() });
+
         if last {
-            self.set_links(Links { batches: batches.1, footers: footers.1 });
+            self.set_links(next_links);
             self.next_footer = FooterLink::Chain;
         } else {
-            self.set_links(Links { batches: batches.0, footers: footers.0 });
-            self.next_footer = FooterLink::Link(footers.1);
+            self.set_links(links);
+            self.next_footer = FooterLink::Link(next_links.footers);
         }
         self.sequence = range.last_sequence + 1 + if last { FOOTER_FRAMES } else { 0 };
         Ok(())
@@ -219,6 +231,7 @@ impl Replay {
             let what = format!("frame {} does not link to the one before it in its partition", header.sequence);
             return Err(what.into());
         }
+
         let hash = match (header.kind, header.partition) {
             (Kind::BatchHeader, BATCHES) => chain.hash,
             (Kind::Peer, PEERS) => {
@@ -238,13 +251,14 @@ impl Replay {
         if header.hash != hash {
             return Err(format!("the log hash of frame {} does not match", header.sequence).into());
         }
+
         self.chains.insert(header.partition, Chain { link: link(&frame.header_bytes), hash });
         self.sequence += 1;
         Ok(())
     }
 
     /// Compares a footer with the frames that it summarizes, if these were read.
-    fn check_footer(&mut self, segment: u64, frame: &ScannedFrame) -> Result<(), String> {
+    fn check_footer(&mut self, segment: u64, frame: &ScannedFrame) -> Result<(), ReplayError> {
         let expected = if segment_of(&frame.payload) == Some(segment) {
             let range = FrameRange {
                 segment,
@@ -256,9 +270,10 @@ impl Replay {
         } else {
             self.carried.take()
         };
+
         match expected {
             Some(expected) if expected != frame.payload && !self.has_unknown_term => {
-                Err(format!("the footer in frame {} differs from the frames before it", frame.header.sequence))
+                Err(format!("the footer in frame {} differs from the frames before it", frame.header.sequence).into())
             }
             _ => Ok(()),
         }
@@ -276,23 +291,13 @@ impl Replay {
         let id = LogId { term: header.term, index: header.index };
         let partition = PartitionId(header.partition);
         let durable = self.partitions.entry(partition).or_default();
-        let reader = Reader { files, partition };
-        let hash_after = |durable: &DurableState, index| {
-            let at =
-                durable.hash_at(index).ok_or_else(|| ReplayError::Invalid(format!("there is no entry {index}")))?;
-            reader.hash(at, index).map_err(ReplayError::from)
-        };
-        let is_known = |durable: &DurableState, index| {
-            let segment = durable.index.segment_of(index);
-            self.after_gap.is_none_or(|first| segment.is_some_and(|segment| segment >= first))
-        };
-        let (first, next) = (durable.log.first(), durable.log.next());
         if id.index == u64::MAX {
             return Err(format!("invalid index {}", id.index).into());
         }
+
         match header.kind {
             Kind::Blank | Kind::Membership | Kind::Entry => {
-                if id.index != next && !durable.log.may_begin_anywhere() {
+                if id.index != durable.log.next() && !durable.log.may_begin_anywhere() {
                     return Err(format!("entry {id} follows {:?}", durable.log.last).into());
                 }
                 durable.entry(id, header.crc, segment, Slot::new(frame.offset, header.len));
@@ -306,33 +311,8 @@ impl Replay {
                 durable.committed = Some(id);
                 Ok(chain.hash)
             }
-            Kind::Truncate => {
-                if !(first..=next).contains(&id.index) {
-                    return Err(format!("truncation from {} on is outside the log {first}..{next}", id.index).into());
-                }
-                let hash = match id.index.checked_sub(1) {
-                    None => [0; 16],
-                    Some(kept) if kept < first || is_known(durable, kept) => hash_after(durable, kept)?,
-                    Some(_) => {
-                        self.has_unknown_term = true;
-                        header.hash
-                    }
-                };
-                durable.truncate(id.index, hash);
-                Ok(hash)
-            }
-            Kind::Purge => {
-                let upto_hash = decode_purge(&frame.payload).ok_or("the payload of the purge is malformed")?;
-                if id.index + 1 < first {
-                    return Err(format!("purge up to {id} is before the log {first}..{next}").into());
-                }
-                let inside = self.checks_purges && id.index < next && id.index + 1 > first;
-                if inside && is_known(durable, id.index) && hash_after(durable, id.index)? != upto_hash {
-                    return Err(format!("the log hash at {id} differs from the one in the purge").into());
-                }
-                durable.purge(id, upto_hash);
-                Ok(durable.log.hash)
-            }
+            Kind::Truncate => self.truncate(&Reader { files, partition }, header),
+            Kind::Purge => self.purge(&Reader { files, partition }, id, &frame.payload),
             Kind::Reset => {
                 durable.reset(id);
                 Ok(durable.log.hash)
@@ -342,10 +322,76 @@ impl Replay {
             }
         }
     }
+
+    /// Replays a truncation frame. Returns the log hash that the frame must have.
+    fn truncate(&mut self, reader: &Reader<'_>, header: &Header) -> Result<LogHash, ReplayError> {
+        let durable = self.partitions.entry(reader.partition).or_default();
+        let first = durable.log.first();
+        let next = durable.log.next();
+        let first_removed = header.index;
+        if !(first..=next).contains(&first_removed) {
+            return Err(format!("truncation from {first_removed} on is outside the log {first}..{next}").into());
+        }
+
+        let hash = match first_removed.checked_sub(1) {
+            None => [0; 16],
+            Some(kept) if kept < first || is_known(durable, kept, self.after_gap) => hash_after(reader, durable, kept)?,
+            Some(_) => {
+                self.has_unknown_term = true;
+                header.hash
+            }
+        };
+        durable.truncate(first_removed, hash);
+        Ok(hash)
+    }
+
+    /// Replays a purge frame. Returns the log hash that the frame must have.
+    fn purge(&mut self, reader: &Reader<'_>, upto: LogId, payload: &[u8]) -> Result<LogHash, ReplayError> {
+        let upto_hash = decode_purge(payload).ok_or("the payload of the purge is malformed")?;
+        let durable = self.partitions.entry(reader.partition).or_default();
+        let first = durable.log.first();
+        let next = durable.log.next();
+        if upto.index + 1 < first {
+            return Err(format!("purge up to {upto} is before the log {first}..{next}").into());
+        }
+
+        let is_in_log = (first..next).contains(&upto.index);
+        let is_checked = self.checks_purges && is_in_log && is_known(durable, upto.index, self.after_gap);
+        if is_checked && hash_after(reader, durable, upto.index)? != upto_hash {
+            return Err(format!("the log hash at {upto} differs from the one in the purge").into());
+        }
+
+        durable.purge(upto, upto_hash);
+        Ok(durable.log.hash)
+    }
+}
+
+/// The log hash after the entry at `index`. May read the header of that entry.
+fn hash_after(reader: &Reader<'_>, durable: &DurableState, index: u64) -> Result<LogHash, ReplayError> {
+    let at = durable.hash_at(index).ok_or_else(|| ReplayError::Invalid(format!("there is no entry {index}")))?;
+    reader.hash(at, index).map_err(ReplayError::from)
+}
+
+/// Whether no deleted segment can have replaced the entry at `index`. `after_gap`: the first segment after the last gap.
+fn is_known(durable: &DurableState, index: u64, after_gap: Option<u64>) -> bool {
+    let segment = durable.index.segment_of(index);
+    after_gap.is_none_or(|first| segment.is_some_and(|segment| segment >= first))
+}
+
+/// Checks that each entry of a log has a location, and the right one.
+fn check_log(
+    files: Files<'_>,
+    partition: PartitionId,
+    durable: &DurableState,
+    manifest: &Manifest,
+) -> Result<(), ReplayError> {
+    durable.check().map_err(|mismatch| format!("partition {partition}: {mismatch}"))?;
+    check_gaps(&Reader { files, partition }, durable, manifest)
 }
 
 /// Checks that the log hash continues across each gap. A deleted segment may have replaced entries before it. If the cold
-/// file with the new ones is lost, the old ones must not take their place. The log has no holes.
+/// file with the new entries is lost, the old ones must not take their place. The caller has checked that the log has no
+/// holes.
 fn check_gaps(reader: &Reader<'_>, durable: &DurableState, manifest: &Manifest) -> Result<(), ReplayError> {
     let index = &durable.index;
     let header = |at| index.get(at).map(|found| reader.read_header(reader.locate(found, at)?, at)).transpose();
@@ -354,6 +400,7 @@ fn check_gaps(reader: &Reader<'_>, durable: &DurableState, manifest: &Manifest) 
         if gap.is_none_or(|gap| index.segment_of(end).is_some_and(|next| next < gap)) {
             continue;
         }
+
         let hash = header(end - 1)?.expect("an extent has entries").hash;
         let continues = match header(end)? {
             Some(next) => next.hash == log_hash(&hash, next.index, next.term, next.crc),

@@ -8,7 +8,7 @@ use super::{
     frame::{PEERS, frame_len},
     payload::{Mark, Position},
     segment::{SEGMENT_HEADER_LEN, SegmentHeader},
-    supply::{self, is_out_of_space},
+    supply::{self, NewSegment, is_out_of_space},
     writer::{SegmentState, Shared, Writer, WriterError},
 };
 use std::{io, mem};
@@ -51,25 +51,30 @@ impl Writer {
             self.retry_until_space(|writer| writer.file.allocate(end)).await?;
             self.capacity = end;
         }
+
         let directory = Directory::of_payload(&payload, payload_of(at));
         let waiting = mem::replace(&mut self.batch, vec![Frame::footer(payload)]);
         let written = self.write_batch().await;
         self.batch = waiting;
         written?;
+
         self.index_by_footer(&directory);
         self.state = SegmentState::Sealed(at);
         Ok(())
     }
 
-    /// Begins a new segment with space for `len` bytes, of the `wanted` or else the usual length. Everything in the old one is durable.
+    /// Begins a new segment with space for `len` bytes. Its length is `wanted`, or else the usual one.
     ///
     /// A segment that recovery cut has no footer. Its footer becomes the first batch of the new segment, and is written
-    /// before that gets its name. So no crash can leave the old segment without a footer.
+    /// before the new segment gets its name. So no crash can leave the old segment without a footer.
     pub(super) async fn rotate(&mut self, len: u64, wanted: Option<u64>) -> Result<(), WriterError> {
         if self.state == SegmentState::Open {
             self.seal().await?;
             self.disk_timer.start();
         }
+
+        assert_eq!(self.tail.durable.at, self.tail.at, "a segment must be durable before the next one begins");
+
         let at = Position { segment: self.tail.at.segment + 1, offset: SEGMENT_HEADER_LEN };
         let carried = (self.state == SegmentState::Cut).then(|| self.footer());
         let header = SegmentHeader {
@@ -81,16 +86,22 @@ impl Writer {
             footer: if let SegmentState::Sealed(footer) = self.state { footer } else { at },
             links: self.tail.links(),
         };
-        (self.tail.at, self.tail.first_sequence) = (at, self.tail.sequence);
+
+        self.tail.at = at;
+        self.tail.first_sequence = self.tail.sequence;
         let directory = carried.as_ref().map(|payload| Directory::of_payload(payload, payload_of(at)));
         let first = carried.map(|payload| EncodedBatch::new(&[Frame::footer(payload)], &mut self.tail));
         let pieces = first.as_ref().map(EncodedBatch::pieces).unwrap_or_default();
+
         let need = len + self.tail.at.offset - SEGMENT_HEADER_LEN;
-        let fresh = |writer: &mut Self| {
+        let create_segment = |writer: &mut Self| {
             let Shared { supply, segments, .. } = &*writer.shared;
             supply.new_segment(segments, &header, &pieces, need, wanted)
         };
-        (self.file, self.capacity) = self.retry_until_space(fresh).await?;
+        let NewSegment { file, capacity } = self.retry_until_space(create_segment).await?;
+        self.file = file;
+        self.capacity = capacity;
+
         self.disk_timer.start();
         // The manifest must list the segment before its first batch counts. Otherwise the loss of the segment would go
         // unnoticed.
@@ -99,13 +110,16 @@ impl Writer {
         self.shared
             .manifest_store()
             .advance(segments.disk(), segments.data_dir(), at.segment, &mut || disk_timer.start())?;
+
         self.state = SegmentState::Open;
         self.tail.durable = Mark { at: self.tail.at, sequence: self.tail.sequence - 1 };
         if let Some(directory) = directory {
             self.index_by_footer(&directory);
         }
+
         // The cleaner relocates only entries whose commit is durable.
         self.pending.enqueue_deferred();
+
         let mut stats = self.shared.stats();
         stats.segment = at.segment;
         stats.durable_sequence = self.tail.durable.sequence;
@@ -128,6 +142,7 @@ impl Writer {
                 Err(error) if is_out_of_space(&error) => error,
                 Err(error) => return Err(WriterError::Failed(error)),
             };
+
             if self.shared.queue.is_closed() {
                 return Err(WriterError::NoRoom(error));
             }

@@ -1,7 +1,7 @@
 //! Replay after unreadable frames, for tools that read a stopped node. A node itself never skips a frame.
 //!
-//! Every frame has the log hash of its partition. So the next intact frame shows whether that log has lost entries. These
-//! get the location of the damage: the log keeps its indexes, and only reading them fails.
+//! Every frame has the log hash of its partition. So the next intact frame shows whether that log has lost entries. Lost
+//! entries get the location of the damage: the log keeps its indexes, and only reading them fails.
 //!
 //! **Invariant**: an entry that an unreadable frame may have truncated is unreadable, too.
 use super::{
@@ -17,14 +17,14 @@ use super::{
 };
 use crate::id::{LogId, PartitionId};
 
-/// Stands for a log hash that no frame has told yet.
+/// Stands for a log hash that no frame has stated yet.
 const UNKNOWN: [u8; 16] = [0xff; 16];
 
 /// The unreadable frames of the newest segment.
 #[derive(Clone, Debug)]
 pub(super) struct LostFrames {
     pub segment: u64,
-    /// Position of the first one.
+    /// Offset of the first unreadable frame.
     pub offset: u64,
     pub count: u64,
 }
@@ -38,9 +38,11 @@ impl LostFrames {
         if header.partition >= FOOTERS || header.index == u64::MAX {
             return;
         }
+
         let id = LogId { term: header.term, index: header.index };
         let chain = Chain { link: link(&frame.header_bytes), hash: header.hash };
         let before = replay.chains.insert(header.partition, chain).unwrap_or_default();
+
         let durable = replay.partitions.entry(PartitionId(header.partition)).or_default();
         let log = &durable.log;
         match header.kind {
@@ -73,11 +75,12 @@ impl LostFrames {
             next.index.checked_sub(1).inspect(|&index| durable.purge(LogId { index, ..next }, UNKNOWN));
             return;
         }
+
         // Entries of one term come from one leader, which replaces nothing in its log.
         let certain = log.last.filter(|last| last.term == next.term).or(durable.committed);
         let first_lost = certain.map_or(0, |last| last.index + 1).clamp(log.first(), log.next()).min(next.index);
         durable.truncate(first_lost, UNKNOWN);
-        // Their terms may be lower. But with this one, no wrong entry of another node can be taken for them.
+        // The lost entries may have had lower terms. But with this term, no wrong entry of another node can pass for them.
         (first_lost..next.index).for_each(|index| self.add_entry(durable, LogId { index, ..next }));
     }
 
@@ -108,38 +111,50 @@ pub(super) fn rebuild_header(files: Files<'_>, number: u64) -> SegmentHeader {
         footer: Position::default(),
         links: Links::default(),
     };
-    if let Some((at, len, ScannedFooter { directory, batches, footers })) = find_footer(files, number - 1) {
-        let (end, last) = (directory.range.end, directory.range.last_sequence);
-        let (offset, sequence, batches, footers) = match at.segment == number {
-            true => (end, last, batches.0, footers.0),
-            false => (at.offset + len, last.saturating_add(FOOTER_FRAMES), batches.1, footers.1),
+
+    if let Some(FoundFooter { at, len, footer }) = find_footer(files, number - 1) {
+        let range = footer.directory.range;
+        let (offset, sequence, links) = match at.segment == number {
+            true => (range.end, range.last_sequence, footer.links),
+            false => (at.offset + len, range.last_sequence.saturating_add(FOOTER_FRAMES), footer.next_links),
         };
         header.first_sequence = sequence.saturating_add(1);
         header.previous = Mark { at: Position { segment: number - 1, offset }, sequence };
         header.footer = at;
-        header.links = Links { batches, footers };
-    } else if let Some((.., own)) = find_footer(files, number) {
-        header.first_sequence = own.directory.range.first_sequence;
+        header.links = links;
+    } else if let Some(own) = find_footer(files, number) {
+        header.first_sequence = own.footer.directory.range.first_sequence;
     }
     header
 }
 
-/// Searches a segment and the next one for its footer. Returns the position and length of its batch, too.
-fn find_footer(files: Files<'_>, number: u64) -> Option<(Position, u64, ScannedFooter)> {
-    // The next segment can have it only in its first batch.
+/// A footer that was found by a search.
+struct FoundFooter {
+    /// Position of its batch.
+    at: Position,
+    /// Length of its batch in bytes.
+    len: u64,
+    footer: ScannedFooter,
+}
+
+/// Searches segment `number` and the next one for the footer of the former.
+fn find_footer(files: Files<'_>, number: u64) -> Option<FoundFooter> {
+    // The next segment can have the footer only in its first batch.
     let first_batch = SEGMENT_HEADER_LEN + BATCH_HEADER_LEN + HEADER_LEN as u64;
     [(number + 1, first_batch), (number, u64::MAX)].into_iter().find_map(|(segment, max_len)| {
         let file = files.segments.reader(segment).ok()?;
         let mut bytes = vec![0; file.len().ok()?.min(max_len) as usize];
         file.read_exact_at(0, &mut bytes).ok()?;
+
         let origin = Origin { cluster: files.cluster, node: files.node, segment };
-        // From the end, because a record before the footer may look like one.
+        // Search from the end, because a record before the footer may look like one.
         (0..bytes.len()).step_by(ALIGN as usize).rev().find_map(|at| {
             let frame = Header::decode(bytes[at..].first_chunk()?).ok().filter(|frame| frame.kind == Kind::Footer)?;
             let offset = (at as u64).checked_sub(BATCH_HEADER_LEN)?;
             let footer = Scan::footer(&*file, origin, offset, frame.sequence.checked_sub(1)?).ok()?;
             let len = BATCH_HEADER_LEN + frame.frame_len();
-            (footer.directory.range.segment == number).then_some((Position { segment, offset }, len, footer))
+            let is_wanted = footer.directory.range.segment == number;
+            is_wanted.then_some(FoundFooter { at: Position { segment, offset }, len, footer })
         })
     })
 }

@@ -4,7 +4,7 @@ use super::{
     footer::{Directory, segment_of},
     frame::{ALIGN, HEADER_LEN, Header, HeaderError, Kind, MAGIC, link, sum_header},
     payload::{BatchHeader, Mark, Position},
-    segment::SEGMENT_HEADER_LEN,
+    segment::{Links, SEGMENT_HEADER_LEN},
 };
 use crate::{
     id::{ClusterId, NodeId},
@@ -86,18 +86,18 @@ impl Batch {
 #[derive(Debug)]
 pub(crate) struct ScannedFooter {
     pub directory: Directory,
-    /// The link of its batch header, and the link that the next batch header must have.
-    pub batches: (u64, u64),
-    /// The link of the footer, and the link that the next footer must have.
-    pub footers: (u64, u64),
+    /// The links that its batch header and the footer itself carry.
+    pub links: Links,
+    /// The links that the next batch header and the next footer must carry.
+    pub next_links: Links,
 }
 
 /// The content of a file after its last valid batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Remainder {
-    /// The highest mark in it.
+    /// The highest mark in that content.
     pub mark: Option<Mark>,
-    /// Whether it has only zeros.
+    /// Whether that content has only zeros.
     pub zeros: bool,
 }
 
@@ -148,6 +148,7 @@ impl<'a> Scan<'a> {
         let mut scan = Self::at(file, origin, offset, sequence, FOOTER_WINDOW)?;
         let batch = scan.frame(offset, sequence)?;
         let batch_header = (batch.header.kind == Kind::BatchHeader).then(|| BatchHeader::decode(&batch.payload));
+
         let at = offset + BATCH_HEADER_LEN;
         let (header, header_bytes) = scan.header(at, sequence + 1)?;
         let announced = batch_header.flatten().is_some_and(|batch| {
@@ -157,11 +158,12 @@ impl<'a> Scan<'a> {
         if header.kind != Kind::Footer || !announced {
             return Err(damage(offset, "expected a footer, found another batch"));
         }
+
         let directory = scan.directory(at + HEADER_LEN as u64, header.len.into())?;
         Ok(ScannedFooter {
             directory,
-            batches: (batch.header.link, link(&batch.header_bytes)),
-            footers: (header.link, link(&header_bytes)),
+            links: Links { batches: batch.header.link, footers: header.link },
+            next_links: Links { batches: link(&batch.header_bytes), footers: link(&header_bytes) },
         })
     }
 
@@ -174,6 +176,7 @@ impl<'a> Scan<'a> {
             Some(directory_len) => self.bytes(offset, directory_len)?,
             None => None,
         };
+
         let decoded = bytes.and_then(|bytes| Directory::decode(bytes, Position { segment, offset }, len));
         decoded.ok_or_else(|| damage(offset, "the directory of the footer does not verify"))
     }
@@ -200,6 +203,7 @@ impl<'a> Scan<'a> {
         }
         let header = BatchHeader::decode(&first.payload)
             .ok_or_else(|| damage(begin, "the payload of the batch header is malformed"))?;
+
         let mut frames = vec![first];
         let mut offset = begin + BATCH_HEADER_LEN;
         let end = offset + u64::from(header.bytes);
@@ -213,6 +217,7 @@ impl<'a> Scan<'a> {
         if offset != end || headers_crc != header.headers_crc {
             return Err(damage(begin, "the frames do not match the batch header"));
         }
+
         self.offset = end;
         self.sequence += frames.len() as u64;
         Ok(Batch { header, frames })
@@ -223,6 +228,7 @@ impl<'a> Scan<'a> {
         for offset in (self.offset..end.at.offset).step_by(ALIGN as usize) {
             let head = self.bytes(offset, HEADER_LEN as u64)?.and_then(|head| head.first_chunk());
             let Some(Ok(Header { sequence, .. })) = head.map(Header::decode) else { continue };
+
             let last_possible = end.sequence.min(self.sequence + (offset - self.offset) / HEADER_LEN as u64);
             match self.frame(offset, sequence) {
                 Ok(frame) if (self.sequence..=last_possible).contains(&sequence) => {
@@ -234,6 +240,7 @@ impl<'a> Scan<'a> {
                 _ => {}
             }
         }
+
         self.offset = end.at.offset;
         self.sequence = self.sequence.max(end.sequence.saturating_add(1));
         Ok(None)
@@ -266,6 +273,7 @@ impl<'a> Scan<'a> {
         let (head, payload) =
             bytes.split_first_chunk::<HEADER_LEN>().expect("a batch header is longer than a frame header");
         let Ok(header) = Header::decode(head) else { return Ok(None) };
+
         let payload = &payload[..BatchHeader::LEN];
         let ours = Origin { cluster: header.cluster, node: header.node, segment: header.segment } == origin;
         let intact = header.kind == Kind::BatchHeader && ours && crc32c::crc32c(payload) == header.crc;
@@ -278,6 +286,7 @@ impl<'a> Scan<'a> {
         if header.kind.is_entry() && offset < self.unverified_below {
             return Ok(ScannedFrame { offset, header, header_bytes, payload: Vec::new() });
         }
+
         let Some(rest) = self.bytes(offset + HEADER_LEN as u64, header.frame_len() - HEADER_LEN as u64)? else {
             return Err(damage(offset, format!("the file ends inside frame {sequence}")));
         };
@@ -288,6 +297,7 @@ impl<'a> Scan<'a> {
         if padding.iter().any(|&byte| byte != 0) {
             return Err(damage(offset, format!("the padding of frame {sequence} is not zero")));
         }
+
         // Recovery needs the locations of entries, not their payloads.
         let payload = if header.kind.is_entry() { Vec::new() } else { payload.to_vec() };
         Ok(ScannedFrame { offset, header, header_bytes, payload })
@@ -306,6 +316,7 @@ impl<'a> Scan<'a> {
                 damage(offset, error.to_string())
             }
         })?;
+
         if (header.cluster, header.node) != (origin.cluster, origin.node) {
             let what = format!("the frame was written by node {} of cluster {}", header.node, header.cluster);
             return Err(ScanError::Foreign { offset, what });
@@ -331,6 +342,7 @@ impl<'a> Scan<'a> {
                 return Err(error);
             }
         }
+
         let from = (offset - self.window_at) as usize;
         Ok(Some(&self.window[from..from + len as usize]))
     }

@@ -56,6 +56,7 @@ impl Wal {
                 | ScanError::Unknown { offset, what },
             ) => Halt::Corrupt(format!("{} at byte {offset}: {what}", path.display())),
         };
+
         self.damage().report_fatal(reason);
         None
     }
@@ -76,10 +77,12 @@ impl Wal {
             FileId::Cold(number) => self.enter_cold_file(number, &mut at)?,
         };
         let Some(last) = last else { return Ok(None) };
+
         let file = segments.disk().open_read(&segments.path(at.file))?;
         let origin = Origin { cluster: options.cluster, node: options.node, segment: at.file.number() };
         file.evict(at.offset, STEP_BYTES);
         let mut scan = Scan::at(&*file, origin, at.offset, at.sequence, STEP_BYTES as usize)?;
+
         let begin = at.offset;
         while at.sequence <= last && at.offset < begin + STEP_BYTES {
             let (header, _) = scan.header(at.offset, at.sequence)?;
@@ -89,18 +92,15 @@ impl Wal {
                     let id = LogId { term: header.term, index: header.index };
                     let location = FrameLocation { file: at.file, offset, len: header.len };
                     let what = format!("{} at byte {offset}: {what}", segments.path(at.file).display());
-                    self.damage().report(&io::Error::other(DamagedPayload {
-                        partition,
-                        id,
-                        crc: header.crc,
-                        location,
-                        what,
-                    }));
+                    let damaged = DamagedPayload { partition, id, crc: header.crc, location, what };
+                    self.damage().report(&io::Error::other(damaged));
                 }
                 frame => drop(frame?),
             }
-            (at.offset, at.sequence) = (at.offset + header.frame_len(), at.sequence + 1);
+            at.offset += header.frame_len();
+            at.sequence += 1;
         }
+
         self.damage().count_scrubbed(at.offset - begin);
         Ok((at.sequence <= last).then_some(at))
     }
@@ -115,7 +115,8 @@ impl Wal {
         Ok(self.last_sequence(number)?)
     }
 
-    /// The same for a cold file with its table. Its frames have their indexes as sequence numbers.
+    /// Moves a position at the start of a cold file past its header and table, which it verifies. Returns the last index:
+    /// the frames of a cold file have their indexes as sequence numbers.
     fn enter_cold_file(&self, number: u64, at: &mut ScrubPosition) -> Result<Option<u64>, ScanError> {
         let ColdHeader { partition, table, .. } =
             ColdHeader::read(self.inner.shared.owned_by(&self.inner.options), number)?;
@@ -129,7 +130,7 @@ impl Wal {
     }
 
     /// Sequence number of the last durable frame of a segment. `None`: it was deleted, or the header of the next one is
-    /// damaged, which the scrub of that one reports.
+    /// damaged, which the scrub of that segment reports.
     fn last_sequence(&self, segment: u64) -> io::Result<Option<u64>> {
         let stats = self.stats();
         let manifest = self.inner.shared.manifest().clone();

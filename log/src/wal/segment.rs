@@ -72,6 +72,7 @@ impl SegmentHeader {
         bytes[80..88].copy_from_slice(&self.footer.offset.to_le_bytes());
         bytes[88..96].copy_from_slice(&self.links.batches.to_le_bytes());
         bytes[96..104].copy_from_slice(&self.links.footers.to_le_bytes());
+
         let crc = crc32c::crc32c(&bytes[..4092]);
         bytes[4092..].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -84,6 +85,7 @@ impl SegmentHeader {
         if bytes[4] != SEGMENT_VERSION {
             return Err(SegmentHeaderError::Version(bytes[4]));
         }
+
         let header = SegmentHeader {
             cluster: ClusterId(id_at(bytes, 8)),
             node: u64_at(bytes, 24),
@@ -112,7 +114,7 @@ pub(crate) enum FileId {
     Cold(u64),
 }
 
-/// A plain number is that of a segment.
+/// Takes a plain number as that of a segment.
 impl From<u64> for FileId {
     fn from(number: u64) -> Self {
         FileId::Segment(number)
@@ -144,7 +146,7 @@ pub(crate) fn parse_name(name: &str) -> Option<u64> {
     FileId::parse(name).filter(|file| matches!(file, FileId::Segment(_))).map(FileId::number)
 }
 
-/// Whether a crash has interrupted the creation of this file. Nothing depends on it.
+/// Whether a crash has interrupted the creation of this file. Nothing depends on such a file.
 pub(crate) fn is_unfinished(name: &str) -> bool {
     name.strip_suffix(".new").and_then(FileId::parse).is_some()
 }
@@ -200,14 +202,7 @@ impl Segments {
     /// Creates a durable file under a side name. Removes it if the disk has no space.
     pub(crate) fn complete(&self, side: &Path, len: u64, begin: &[&[u8]]) -> io::Result<Box<dyn DiskFile>> {
         let file = self.disk.create_new(side)?;
-        let fill = || {
-            file.allocate(len)?;
-            if !begin.is_empty() {
-                file.write_all_at(0, begin)?;
-            }
-            file.sync_all()
-        };
-        match fill() {
+        match fill(&*file, len, begin) {
             Ok(()) => Ok(file),
             Err(error) if is_out_of_space(&error) => {
                 self.disk.remove_file(side)?;
@@ -237,6 +232,7 @@ impl Segments {
         if let Err(error) = self.disk.remove_file(&self.path(file)) {
             tracing::warn!(file = %self.path(file).display(), %error, "cannot remove an unused file");
         }
+
         // An open file keeps its space. Closing it takes long, so release the lock first.
         let handle = {
             let mut open = self.open.lock().expect("nothing panics while it holds the handles");
@@ -252,6 +248,7 @@ impl Segments {
         if let Some((_, file)) = open.iter().find(|(open, _)| *open == id) {
             return Ok(file.clone());
         }
+
         let file: Arc<dyn DiskFile> = self.disk.open_read(&self.path(id))?.into();
         if open.len() == MAX_OPEN {
             open.pop_front();
@@ -259,4 +256,13 @@ impl Segments {
         open.push_back((id, file.clone()));
         Ok(file)
     }
+}
+
+/// Allocates `len` bytes for a new file, writes `begin` at its start, and syncs the file.
+fn fill(file: &dyn DiskFile, len: u64, begin: &[&[u8]]) -> io::Result<()> {
+    file.allocate(len)?;
+    if !begin.is_empty() {
+        file.write_all_at(0, begin)?;
+    }
+    file.sync_all()
 }

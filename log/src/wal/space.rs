@@ -83,6 +83,7 @@ pub(crate) fn next_space(before: Space, gauge: &Gauge, thresholds: &Thresholds) 
     if gauge.blocked || gauge.spare == Preallocation::NoSpace {
         return Space::Full;
     }
+
     let ready = gauge.spare == Preallocation::Ready && gauge.reserve == Preallocation::Ready;
     let enough = match before {
         Space::Plenty => gauge.free >= thresholds.low && gauge.reserve != Preallocation::NoSpace,

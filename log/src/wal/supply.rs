@@ -39,7 +39,7 @@ use tokio::sync::{Notify, oneshot};
 /// Time between two checks of the disk, and between two attempts of a writer that waits for space.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Space that was requested stays free for this many checks, so that the next attempt of its user finds it.
+/// Space that was requested stays free for this many checks, so that the requester finds it at its next attempt.
 const CHECKS_AFTER_REQUEST: u32 = 8;
 
 const SPARE: &str = "spare";
@@ -50,7 +50,7 @@ const MIN_SEGMENT_LEN: u64 = 2 * SEGMENT_HEADER_LEN;
 /// On a full disk, 1/8 of the segment is kept for votes, marks, trims and the cluster map.
 pub(super) const VOTE_RESERVE_DIVISOR: u64 = 8;
 
-/// Work that frees space may use it up, until one part in this many of the low mark is left.
+/// Work that frees space may write until only one part in this many of the low threshold is free.
 const HEADROOM_DIVISOR: u64 = 4;
 /// A short segment has one part in this many of the usual length.
 const SHORT_SEGMENT_DIVISOR: u64 = 16;
@@ -78,6 +78,13 @@ pub struct DiskSpace {
     pub low: u64,
     /// Once refused, they are accepted again when this much is free.
     pub resume: u64,
+}
+
+/// A segment that was just created.
+pub(crate) struct NewSegment {
+    pub file: Box<dyn DiskFile>,
+    /// Length of the file in bytes.
+    pub capacity: u64,
 }
 
 /// Manages the preallocated files of a WAL. Its writer and its supplier share it.
@@ -144,7 +151,7 @@ impl Supply {
         files.into_iter().filter(|(state, _)| *state == Preallocation::Ready).map(|(_, bytes)| bytes).sum()
     }
 
-    /// Lets the supplier delete the reserve, or else the spare.
+    /// Asks the supplier to delete the reserve, or else the spare.
     pub(super) fn request_space(&self) {
         self.state().is_space_requested = true;
         self.wake();
@@ -153,12 +160,11 @@ impl Supply {
     /// Whether there is space for writes that lead to deletions, even if clients are refused.
     pub(super) fn has_headroom(&self) -> bool {
         let Gauge { free, total, blocked, reserve, .. } = self.state().gauge;
-        // A reserve that was deleted is for the cleaner.
-        let owed = |options: SupplyOptions| if reserve == Preallocation::Ready { 0 } else { options.reserve_bytes };
-        !blocked
-            && self
-                .options
-                .is_none_or(|options| free >= self.thresholds(total, 0).low / HEADROOM_DIVISOR + owed(options))
+        let Some(options) = self.options else { return !blocked };
+
+        // The space of a deleted reserve is for the cleaner.
+        let owed = if reserve == Preallocation::Ready { 0 } else { options.reserve_bytes };
+        !blocked && free >= self.thresholds(total, 0).low / HEADROOM_DIVISOR + owed
     }
 
     /// Length of the segment after a rotation that no batch needs. It is short if a whole one could make the disk low.
@@ -197,6 +203,7 @@ impl Supply {
             state.space = if state.gauge.blocked { Space::Full } else { Space::Plenty };
             return;
         }
+
         let space =
             next_space(state.space, &state.gauge, &self.thresholds(state.gauge.total, state.gauge.for_checkpoints));
         if space != state.space {
@@ -212,9 +219,11 @@ impl Supply {
     /// Checks the files of an earlier process and the free space. Must be called before the first segment is created.
     pub(crate) fn open(&self, segments: &Segments) -> io::Result<()> {
         let Some(options) = self.options else { return Ok(()) };
-        let (disk, dir) = (segments.disk(), segments.dir());
+        let disk = segments.disk();
+        let dir = segments.dir();
         let spare = check_file(disk, &dir.join(SPARE), |len| len == self.segment_bytes, true)?;
         let reserve = check_file(disk, &dir.join(RESERVE), |len| len >= options.reserve_bytes, false)?;
+
         let free = disk.free_bytes(dir)?;
         let total = disk.total_bytes(dir)?;
         self.update(|gauge| {
@@ -226,11 +235,11 @@ impl Supply {
         Ok(())
     }
 
-    /// Creates a segment with space for `need` bytes after its header. `first` is the part of them that is already
-    /// known. `wanted` replaces the usual length. Returns the file and its length.
+    /// Creates a segment with space for `need` bytes after its header. `first` is the part of these bytes that is already
+    /// known. `wanted` replaces the usual length.
     ///
-    /// It tries, in this order: the spare, a new file, the same after deleting the reserve, and
-    /// smaller files. It fails with an out-of-space error if none of them fits.
+    /// Tries, in this order: the spare, a new file, a new file after deleting the reserve, and smaller files. Fails with
+    /// an out-of-space error if none of them fits.
     pub(crate) fn new_segment(
         &self,
         segments: &Segments,
@@ -238,29 +247,33 @@ impl Supply {
         first: &[&[u8]],
         need: u64,
         wanted: Option<u64>,
-    ) -> io::Result<(Box<dyn DiskFile>, u64)> {
+    ) -> io::Result<NewSegment> {
         let least = round_up(SEGMENT_HEADER_LEN + need).max(MIN_SEGMENT_LEN);
-        let mut len = wanted.unwrap_or(self.segment_bytes).max(least);
-        if len == self.segment_bytes
+        let usual = wanted.unwrap_or(self.segment_bytes).max(least);
+        if usual == self.segment_bytes
             && let Some(file) = self.take_spare(segments, header, first)?
         {
-            return Ok((file, len));
+            return Ok(NewSegment { file, capacity: usual });
         }
-        let usual = len;
-        let affordable =
-            || self.options.map_or(usual, |_| round_up(self.measure(segments).free / 2).clamp(least, usual));
-        len = affordable();
+
+        let len = self.affordable_len(segments, least, usual);
         match segments.create(header, len, first) {
             Err(error) if is_out_of_space(&error) => self.release(segments)?,
-            made => return made.map(|file| (file, len)),
+            created => return created.map(|file| NewSegment { file, capacity: len }),
         }
-        len = affordable();
+
+        let mut len = self.affordable_len(segments, least, usual);
         loop {
             match segments.create(header, len, first) {
                 Err(error) if is_out_of_space(&error) && len > least => len = round_up(len / 2).max(least),
-                made => return made.map(|file| (file, len)),
+                created => return created.map(|file| NewSegment { file, capacity: len }),
             }
         }
+    }
+
+    /// Measures the free space, and returns half of it as the length of a segment, between `least` and `usual`.
+    fn affordable_len(&self, segments: &Segments, least: u64, usual: u64) -> u64 {
+        self.options.map_or(usual, |_| round_up(self.measure(segments).free / 2).clamp(least, usual))
     }
 
     /// Turns the spare into the segment of `header`. `None` if there is no usable spare.
@@ -274,6 +287,7 @@ impl Supply {
         if self.state().gauge.spare != Preallocation::Ready {
             return Ok(None);
         }
+
         let path = segments.dir().join(SPARE);
         let file = match segments.disk().open(&path) {
             // Somebody removed the file to free space.
@@ -283,17 +297,8 @@ impl Supply {
             }
             opened => opened?,
         };
-        let write = || {
-            file.write_all_at(0, &[&header.encode()])?;
-            file.sync_all()?;
-            if first.is_empty() {
-                return Ok(());
-            }
-            // Write this only after the header is durable. Otherwise a power cut could leave a spare that looks unused.
-            file.write_all_at(SEGMENT_HEADER_LEN, first)?;
-            file.sync_all()
-        };
-        match write() {
+
+        match fill_spare(&*file, header, first) {
             Ok(()) => segments.name(&path, header.number.into())?,
             // Overwriting needs space on a copy-on-write file system.
             Err(error) if is_out_of_space(&error) => {
@@ -303,6 +308,7 @@ impl Supply {
             }
             Err(error) => return Err(error),
         }
+
         // Only after the rename, because the supplier creates a new file with the same name.
         self.update(|gauge| gauge.spare = Preallocation::Missing);
         self.wake.notify_one();
@@ -325,6 +331,7 @@ impl Supply {
             self.update(|gauge| gauge.reserve = Preallocation::NoSpace);
             return Ok(());
         }
+
         let _spare = self.spare.lock().expect("nothing panics while it holds the spare");
         if self.state().gauge.spare == Preallocation::Ready {
             remove_preallocated(segments, SPARE)?;
@@ -333,7 +340,7 @@ impl Supply {
         Ok(())
     }
 
-    /// Lets the supplier measure the free space now.
+    /// Wakes the supplier, so that it measures the free space now.
     pub(crate) fn wake(&self) {
         self.wake.notify_one();
     }
@@ -359,17 +366,20 @@ impl Supply {
             self.release(segments)?;
             self.state().checks_to_wait = CHECKS_AFTER_REQUEST;
         }
+
         let gauge = self.measure(segments);
         let left = self.state().checks_to_wait.saturating_sub(1);
         self.state().checks_to_wait = left;
         if gauge.blocked || left > 0 {
             return Ok(());
         }
+
         let low = self.thresholds(gauge.total, gauge.for_checkpoints).low;
         if gauge.spare != Preallocation::Ready {
             let made = preallocate(segments, SPARE, self.segment_bytes, gauge.free / 2)?;
             self.update(|gauge| gauge.spare = made);
         }
+
         // A deleted reserve is created again only if `low` bytes stay free beside it.
         let beside = if gauge.reserve == Preallocation::NoSpace { low } else { 0 };
         let gauge = self.measure(segments);
@@ -382,7 +392,8 @@ impl Supply {
     }
 
     fn measure(&self, segments: &Segments) -> Gauge {
-        let (disk, dir) = (segments.disk(), segments.dir());
+        let disk = segments.disk();
+        let dir = segments.dir();
         match disk.free_bytes(dir).and_then(|free| Ok((free, disk.total_bytes(dir)?))) {
             Ok((free, total)) => self.update(|gauge| (gauge.free, gauge.total) = (free, total)),
             // Keep the last values. A write would report a real problem.
@@ -397,11 +408,12 @@ pub(crate) async fn run(shared: Arc<Shared>, ended: oneshot::Sender<()>) {
     let Shared { supply, segments, .. } = &*shared;
     while let Some(options) = supply.options.filter(|_| !supply.state().ended) {
         let newest = shared.stats().segment;
-        let looked = check_writable(segments, newest).and_then(|()| supply.refill(segments, options));
-        if let Err(error) = looked {
+        let checked = check_writable(segments, newest).and_then(|()| supply.refill(segments, options));
+        if let Err(error) = checked {
             shared.halter.halt(Halt::DiskFailed(format!("{}: {error}", segments.dir().display())));
             break;
         }
+
         let timer = async {
             if !pause(CHECK_INTERVAL).await {
                 future::pending::<()>().await;
@@ -426,13 +438,28 @@ fn check_writable(segments: &Segments, newest: u64) -> io::Result<()> {
     }
 }
 
+/// Writes the header of a segment and its first batch, if there is one, to the spare, durably.
+fn fill_spare(file: &dyn DiskFile, header: &SegmentHeader, first: &[&[u8]]) -> io::Result<()> {
+    file.write_all_at(0, &[&header.encode()])?;
+    file.sync_all()?;
+    if first.is_empty() {
+        return Ok(());
+    }
+
+    // Write the batch only after the header is durable. Otherwise a power cut could leave a spare that looks unused.
+    file.write_all_at(SEGMENT_HEADER_LEN, first)?;
+    file.sync_all()
+}
+
 /// Creates a file of zeros, which gets its name only when it is durable. `free` is the free space: without enough of
 /// it, nothing is tried.
 fn preallocate(segments: &Segments, name: &str, len: u64, free: u64) -> io::Result<Preallocation> {
     if free < len {
         return Ok(Preallocation::NoSpace);
     }
-    let (disk, dir) = (segments.disk(), segments.dir());
+
+    let disk = segments.disk();
+    let dir = segments.dir();
     let path = dir.join(name);
     let side = dir.join(format!("{name}.new"));
     match segments.complete(&side, len, &[]) {
@@ -440,6 +467,7 @@ fn preallocate(segments: &Segments, name: &str, len: u64, free: u64) -> io::Resu
         Err(error) if is_out_of_space(&error) => return Ok(Preallocation::NoSpace),
         Err(error) => return Err(error),
     }
+
     disk.rename(&side, &path)?;
     disk.sync_dir(dir)?;
     Ok(Preallocation::Ready)
@@ -456,23 +484,30 @@ fn remove_preallocated(segments: &Segments, name: &str) -> io::Result<()> {
 }
 
 /// Checks a preallocated file, and removes it if it is not usable.
-fn check_file(disk: &dyn Disk, path: &Path, fits: impl FnOnce(u64) -> bool, unused: bool) -> io::Result<Preallocation> {
+fn check_file(
+    disk: &dyn Disk,
+    path: &Path,
+    fits: impl FnOnce(u64) -> bool,
+    must_be_unused: bool,
+) -> io::Result<Preallocation> {
     if !disk.exists(path)? {
         return Ok(Preallocation::Missing);
     }
+
     let file = disk.open_read(path)?;
-    let mut begin = [0; SEGMENT_HEADER_LEN as usize];
     let len = file.len()?;
-    let fit = fits(len)
-        && (!unused
-            || len >= SEGMENT_HEADER_LEN
-                && file.read_exact_at(0, &mut begin).is_ok()
-                && begin.iter().all(|byte| *byte == 0));
-    if fit {
+    if fits(len) && (!must_be_unused || is_unused(&*file, len)) {
         return Ok(Preallocation::Ready);
     }
+
     disk.remove_file(path)?;
     Ok(Preallocation::Missing)
+}
+
+/// Whether a file of `len` bytes has only zeros in the place of a segment header.
+fn is_unused(file: &dyn DiskFile, len: u64) -> bool {
+    let mut header = [0; SEGMENT_HEADER_LEN as usize];
+    len >= SEGMENT_HEADER_LEN && file.read_exact_at(0, &mut header).is_ok() && header.iter().all(|byte| *byte == 0)
 }
 
 /// Whether a file is a preallocated one whose creation a crash interrupted.

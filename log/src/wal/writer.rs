@@ -59,7 +59,7 @@ pub(crate) struct Shared {
     pub sync_timer: OnceLock<Arc<LatencyHistogram>>,
     /// Locked while the manifest is written: by the writer for a new segment, by the cleaner for a gap.
     pub manifest_store: Mutex<ManifestStore>,
-    /// The manifest as of the last deletion, for those who must not wait for the disk.
+    /// The manifest as of the last deletion, for readers that must not wait for the disk.
     pub manifest: Mutex<Manifest>,
     /// Numbers of the cold files.
     pub cold: Mutex<BTreeSet<u64>>,
@@ -323,7 +323,7 @@ impl Writer {
             while let Some((frame, offset)) =
                 frames.next_if(|(frame, _)| frame.core.as_ref().is_some_and(|c| Arc::ptr_eq(c, &core)))
             {
-                if matches!(frame.change, Change::Purge(..) | Change::Reset) {
+                if matches!(frame.change, Change::Purge { .. } | Change::Reset) {
                     self.shared.wake_cleaner.notify_one();
                 }
                 match frame.change {
@@ -333,7 +333,7 @@ impl Writer {
                     }
                     Change::Vote(vote) => state.vote_written(vote),
                     Change::Truncate(hash) => state.truncate_written(frame.id.index, hash),
-                    Change::Purge(_, upto_hash) => state.purge_written(frame.id, upto_hash),
+                    Change::Purge { upto_hash, .. } => state.purge_written(frame.id, upto_hash),
                     Change::Reset => state.reset_written(frame.id),
                     Change::Committed => state.committed_written(frame.id),
                     Change::Peer(_) | Change::Footer => {}

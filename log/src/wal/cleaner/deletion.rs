@@ -18,6 +18,7 @@ use crate::wal::{
     queue::Urgency,
     recover::{SealedSegment, successor},
     replay::Files,
+    scan::ScannedFooter,
     segment::{FileId, SegmentHeader},
     supply::{CHECK_INTERVAL, pause},
     writer::Shared,
@@ -40,6 +41,7 @@ impl Cleaner {
         if gaps.is_empty() && deleted.is_empty() || !self.await_mark().await {
             return Ok(());
         }
+
         for file in &deleted {
             self.shared.cold().remove(&file.number());
         }
@@ -49,8 +51,10 @@ impl Cleaner {
             *self.shared.manifest() = store.get().clone();
             deleted.extend(gaps.iter().flat_map(|gap| gap.first..=gap.last).map(FileId::Segment));
         }
+
         tracing::debug!(?deleted, "deleting files");
         for file in deleted {
+            assert!(self.shared.is_deleted(file), "{file:?} must be recorded as deleted before it is removed");
             segments.remove(file);
             survey.remove(&file);
             self.shared.stats().deleted_segments += u64::from(matches!(file, FileId::Segment(_)));
@@ -64,6 +68,7 @@ impl Cleaner {
     async fn await_mark(&self) -> bool {
         let (done, marked) = completion();
         drop(self.shared.queue.push(Op::Mark { done }, Urgency::Now));
+
         // A writer that waits for space writes no mark, and needs this deletion.
         let blocked = async {
             while !self.shared.supply.is_blocked() {
@@ -73,15 +78,17 @@ impl Cleaner {
             }
             true
         };
+
         match select(pin!(marked), pin!(blocked)).await {
             Either::Left((marked, _)) => marked.is_ok(),
             Either::Right((is_blocked, _)) => is_blocked,
         }
     }
 
-    /// Makes those segments due that keep an unused one from being deleted, or that are between too many gaps.
+    /// Marks segments as due if they keep an unused segment from being deleted, or lie between too many gaps.
     pub(super) fn mark_obstacles(&self, survey: &mut Survey) {
         let manifest = self.shared.manifest().clone();
+
         let mut due = Vec::new();
         for number in unused_segments(survey) {
             if matches!(self.shared.segments.header(number), Ok(Ok(header)) if header.footer.segment == number) {
@@ -91,12 +98,14 @@ impl Cleaner {
                 due.push(number + 1);
             }
         }
+
         if manifest.gaps.len() > FEW_GAPS {
             let is_free = |number| survey.get(&FileId::Segment(number)).is_some_and(|usage| !usage.is_blocked);
             let between = manifest.gaps.windows(2).map(|gaps| gaps[0].last + 1..gaps[1].first);
             let shortest = between.filter(|run| run.clone().all(is_free)).min_by_key(|run| run.end - run.start);
             due.extend(shortest.unwrap_or_default());
         }
+
         for number in due {
             survey.entry(FileId::Segment(number)).and_modify(|usage| usage.is_due = true);
         }
@@ -107,13 +116,13 @@ fn unused_segments(survey: &Survey) -> Vec<u64> {
     survey.range(..FileId::Cold(0)).filter(|(_, usage)| usage.live == 0).map(|(file, _)| file.number()).collect()
 }
 
-/// Those of the unused segments that can be deleted.
+/// The gaps that deleting unused segments would make, as far as these can be deleted.
 fn find_gaps(files: Files<'_>, manifest: &Manifest, unused: &[u64]) -> Vec<Gap> {
     let runs = unused.chunk_by(|one, next| one + 1 == *next);
     runs.filter_map(|run| gap_within(files, manifest, run)).take(MAX_GAPS.strict_sub(manifest.gaps.len())).collect()
 }
 
-/// The part of consecutive unused segments that a start does not need. One that cannot be read stays for now.
+/// The part of consecutive unused segments that a start does not need. A segment that cannot be read stays for now.
 fn gap_within(files: Files<'_>, manifest: &Manifest, run: &[u64]) -> Option<Gap> {
     let is_deleted = |number: u64| manifest.gap_of(number).is_some();
     let may_be_first = |header: &SegmentHeader| header.footer.segment != header.number || is_deleted(header.number - 1);
@@ -130,10 +139,11 @@ fn may_end_gap(files: Files<'_>, manifest: &Manifest, number: u64) -> bool {
 
 /// Whether a start can read a sealed segment by its footer alone.
 fn has_valid_footer(files: Files<'_>, manifest: &Manifest, number: u64) -> bool {
-    let footer = || {
-        let header = files.segments.header(number).ok()?.ok()?;
-        let next = successor(files, manifest, number).ok()?;
-        SealedSegment::new(number, header.first_sequence, &next)?.read_footer(files, &next).ok()
-    };
-    footer().is_some()
+    read_footer(files, manifest, number).is_some()
+}
+
+fn read_footer(files: Files<'_>, manifest: &Manifest, number: u64) -> Option<ScannedFooter> {
+    let header = files.segments.header(number).ok()?.ok()?;
+    let next = successor(files, manifest, number).ok()?;
+    SealedSegment::new(number, header.first_sequence, &next)?.read_footer(files, &next).ok()
 }

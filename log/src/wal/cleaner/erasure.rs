@@ -1,4 +1,4 @@
-//! Makes files due that have purged entries of a log with a deadline, however few these are.
+//! Marks a file as due for relocation if it has purged entries of a log with an erasure deadline, however few these are.
 //! Asks for rotations, so that the newest segments can be cleaned, too.
 //!
 //! Nothing is stored for this. A recovery finds the files again, but not when they lost their entries, so they are due at
@@ -10,7 +10,7 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Time for a file that is due to go, before that counts as a delay.
+/// Time after its deadline within which a file must be gone, before the erasure counts as overdue.
 const OVERDUE_AFTER: Duration = Duration::from_secs(60);
 
 /// When the cleaner has learned that a file lost entries of a log.
@@ -30,21 +30,24 @@ impl Cleaner {
         }
     }
 
-    /// Makes the files due whose deadline has come. Asks for a rotation if one of them is too new to be cleaned. On a low disk any
-    /// garbage is worth that, because no append would ever fill these segments.
+    /// Marks the files as due whose deadline has come. Asks for a rotation if one of them is too new to be cleaned. On a
+    /// low disk any garbage is worth a rotation, because no append would ever fill the newest segments.
     pub(super) fn mark_expired(&mut self, survey: &mut Survey) {
         self.note_vacated(false);
         let newest = self.shared.stats().segment;
         let is_low = self.shared.supply.space() != Space::Plenty;
+
         let mut needs_rotation = false;
         for core in self.partitions() {
             let Some(files) = self.vacated.get_mut(&core.id()) else { continue };
             files.retain(|file, _| !self.shared.is_deleted(*file));
+
             let within = core.lock().erase_within;
             let mut is_overdue = self.lacks_space && !files.is_empty();
             for (file, vacated) in files {
                 let is_new = matches!(file, FileId::Segment(number) if number + 1 >= newest);
                 needs_rotation |= is_new && is_low;
+
                 let within = within.map(|within| if vacated.is_from_recovery { Duration::ZERO } else { within });
                 let Some(late) = within.and_then(|within| vacated.noticed.elapsed().checked_sub(within)) else {
                     continue;
@@ -55,6 +58,7 @@ impl Cleaner {
             }
             core.lock().is_erasure_overdue = is_overdue;
         }
+
         if needs_rotation && self.shared.supply.has_headroom() {
             drop(self.shared.queue.push(Op::Rotate { segment: newest }, Urgency::Now));
         }

@@ -53,14 +53,20 @@ pub(super) struct Cleaner {
     last_cold: u64,
     /// [`FileUsage::size`] of the files in the last survey.
     sizes: BTreeMap<FileId, u64>,
-    /// Live bytes of the extents in the last survey that have lost entries. Finding them needs a table.
-    shortened: BTreeMap<(FileId, PartitionId), (Range<u64>, u64)>,
+    /// The extents in the last survey that have lost entries. Computing their live bytes again would need a table.
+    shortened: BTreeMap<(FileId, PartitionId), ShortenedExtent>,
     /// When the relocation of a file has failed.
     failed: BTreeMap<FileId, Instant>,
     /// The files with garbage of each partition.
     vacated: BTreeMap<PartitionId, BTreeMap<FileId, VacatedFile>>,
     /// In the last round, the disk had no space to copy the live entries of any file.
     lacks_space: bool,
+}
+
+/// What is left of an extent that has lost entries.
+struct ShortenedExtent {
+    range: Range<u64>,
+    live_bytes: u64,
 }
 
 impl Cleaner {
@@ -86,6 +92,7 @@ impl Cleaner {
             let began = Instant::now();
             let survey = self.survey();
             let rest = began.elapsed() * IDLE_FACTOR;
+
             match self.clean(survey).await {
                 Ok(true) => {}
                 Ok(false) => self.wait(rest).await,
@@ -121,8 +128,10 @@ impl Cleaner {
     async fn clean(&mut self, mut survey: Survey) -> io::Result<bool> {
         self.delete_unused(&mut survey).await?;
         self.shared.stats().garbage_bytes = survey.values().map(FileUsage::garbage).sum();
+
         self.mark_obstacles(&mut survey);
         self.mark_expired(&mut survey);
+
         let Shared { segments, supply, .. } = &*self.shared;
         let policy = Policy {
             segment_bytes: self.options.segment_bytes,
@@ -138,6 +147,7 @@ impl Cleaner {
             }
             return Ok(false);
         }
+
         let mut copied = 0;
         for core in self.partitions() {
             let before = copied;
@@ -153,18 +163,20 @@ impl Cleaner {
 
     /// Finds out how much of each file is live.
     fn survey(&mut self) -> Survey {
-        // First, because all partitions have sealed a segment before the next one is counted.
+        // Read this first, because all partitions have sealed a segment before the next one is counted.
         let newest = self.shared.stats().segment;
         let is_old = |file: &FileId| !matches!(file, FileId::Segment(number) if number + 1 >= newest);
         let size = |file: FileId| (file, self.sizes.get(&file).copied().or_else(|| self.read_size(file)));
         let sizes: Vec<_> = self.shared.files().into_iter().filter(is_old).map(size).collect();
         self.sizes = sizes.iter().filter_map(|(file, size)| Some((*file, (*size)?))).collect();
+
         self.failed.retain(|_, at| at.elapsed() < RETRY_AFTER);
         let usage = |(file, size): (FileId, Option<u64>)| {
             let is_blocked = self.failed.contains_key(&file);
             (file, FileUsage { size: size.unwrap_or(0), is_blocked, ..FileUsage::default() })
         };
         let mut survey: Survey = sizes.into_iter().map(usage).collect();
+
         let mut known = mem::take(&mut self.shortened);
         for core in self.partitions() {
             let state = core.lock();
@@ -174,8 +186,8 @@ impl Cleaner {
             for extent in extents {
                 let Some(usage) = survey.get_mut(&extent.file) else { continue };
                 usage.is_blocked |= extent.range.end > committed;
-                let known = known.remove(&(extent.file, core.id())).filter(|(range, _)| *range == extent.range);
-                usage.live += self.live_bytes(core.id(), &extent, known.map(|(_, bytes)| bytes)).max(1);
+                let known = known.remove(&(extent.file, core.id())).filter(|known| known.range == extent.range);
+                usage.live += self.live_bytes(core.id(), &extent, known.map(|known| known.live_bytes)).max(1);
             }
         }
         survey
@@ -193,9 +205,11 @@ impl Cleaner {
         if let Some(whole) = extent.whole_table() {
             return whole.bytes;
         }
+
         let read = || Some(Reader { files: self.files(), partition }.table(extent).ok()?.frame_bytes(&extent.range));
         let Some(bytes) = known.or_else(read) else { return extent.max_bytes() };
-        self.shortened.insert((extent.file, partition), (extent.range.clone(), bytes));
+        let shortened = ShortenedExtent { range: extent.range.clone(), live_bytes: bytes };
+        self.shortened.insert((extent.file, partition), shortened);
         bytes
     }
 

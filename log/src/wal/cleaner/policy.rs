@@ -1,7 +1,7 @@
 //! Decides which files are worth a relocation, and which entries go into one cold file. Pure.
 //!
-//! Copying costs what is live, and gains what is garbage. So the emptiest files go first, and the others wait until there
-//! is too much garbage: by then they have often lost their last entries, and need no copy.
+//! A relocation copies the live bytes of a file, and frees its garbage. So the emptiest files go first, and the others wait
+//! until there is too much garbage: by then they have often lost their last entries, and need no copy.
 //!
 //! **Invariant**: if nothing is chosen although nothing is blocked and the disk has space, the garbage is at most a third
 //! of the live bytes, plus [`SLACK_SEGMENTS`].
@@ -11,13 +11,13 @@ use std::{collections::BTreeSet, ops::Range};
 
 /// Garbage that is always tolerated, in segments. It lets one round serve several segments.
 const SLACK_SEGMENTS: u64 = 2;
-/// Beyond that, there may be one byte of garbage for this many live ones.
+/// Beyond [`SLACK_SEGMENTS`], there may be one byte of garbage for this many live ones.
 const LIVE_PER_GARBAGE: u64 = 3;
 /// A file is nearly empty, or nearly full, if the rest is less than one part in this many.
 const NEARLY: u64 = 16;
 /// Cold files are merged up to this fraction of a segment.
 const COLD_PER_SEGMENT: u64 = 4;
-/// But at least up to this many bytes, because each file wastes a part of its last block.
+/// The limit for merging is at least this many bytes, because each file wastes a part of its last block.
 const MIN_MERGE_LIMIT: u64 = 64 << 10;
 
 /// What a survey has found out about a file. Sizes are in bytes.
@@ -25,11 +25,11 @@ const MIN_MERGE_LIMIT: u64 = 64 << 10;
 pub(super) struct FileUsage {
     /// Length of a segment, or of the frames of a cold file. So a new cold file has no garbage.
     pub size: u64,
-    /// Length of the frames of its live entries. 0: it has none.
+    /// Length of the frames of the live entries. 0: the file has none.
     pub live: u64,
     /// Some entries are not known to be committed, or could not be copied.
     pub is_blocked: bool,
-    /// It must go, however little garbage it has.
+    /// The file must be emptied, however little garbage it has.
     pub is_due: bool,
 }
 
@@ -44,8 +44,16 @@ impl FileUsage {
 pub(super) enum Action {
     Keep,
     Copy,
-    /// It is a cold file, which may be merged with a neighbour that is copied.
+    /// The extent is a cold file, which may be merged with a neighbour that is copied.
     MayMerge,
+}
+
+/// An extent as the policy sees it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate {
+    pub action: Action,
+    /// Length of its frames.
+    pub bytes: u64,
 }
 
 /// The circumstances of a round. Sizes are in bytes.
@@ -63,10 +71,12 @@ impl Policy {
     pub(super) fn choose(&self, survey: &Survey) -> BTreeSet<FileId> {
         let mut files: Vec<_> = survey.iter().filter(|(_, usage)| usage.live > 0 && !usage.is_blocked).collect();
         files.sort_by_key(|(_, usage)| (usage.live << 16) / usage.size.max(1));
+
         let slack = SLACK_SEGMENTS * self.segment_bytes;
         let tolerated = slack + survey.values().map(|usage| usage.live).sum::<u64>() / LIVE_PER_GARBAGE;
         let mut garbage: u64 = files.iter().map(|(_, usage)| usage.garbage()).sum();
         let exceeds_slack = garbage > slack;
+
         let mut chosen = BTreeSet::new();
         let mut copied = 0;
         for (file, usage) in files {
@@ -83,37 +93,43 @@ impl Policy {
         chosen
     }
 
-    /// Groups the extents of a log, given with their sizes. Each group becomes one cold file.
+    /// Groups the extents of a log. Each group becomes one cold file.
     ///
     /// A group takes in neighbours of up to twice its size. So a partition that gets a few entries in each segment has
     /// few files, and each entry is copied a few times: both grow with the logarithm of its size.
-    pub(super) fn group(&self, extents: &[(Action, u64)]) -> Vec<Range<usize>> {
-        let limit = MIN_MERGE_LIMIT.max(self.segment_bytes / COLD_PER_SEGMENT);
+    pub(super) fn group(&self, extents: &[Candidate]) -> Vec<Range<usize>> {
         let mut groups = Vec::new();
         let mut done = 0;
-        while let Some(first) = (done..extents.len()).find(|at| extents[*at].0 == Action::Copy) {
+        while let Some(first) = (done..extents.len()).find(|at| extents[*at].action == Action::Copy) {
             let mut group = first..first + 1;
-            let mut bytes = extents[first].1;
-            let joins = |at: usize, bytes: u64| match extents.get(at).filter(|(_, more)| bytes + more <= limit) {
-                Some((Action::Copy, _)) => true,
-                Some((Action::MayMerge, more)) => !self.is_low && *more <= 2 * bytes,
-                Some((Action::Keep, _)) | None => false,
-            };
+            let mut bytes = extents[first].bytes;
             loop {
-                if joins(group.end, bytes) {
-                    bytes += extents[group.end].1;
+                if extents.get(group.end).is_some_and(|next| self.may_join(next, bytes)) {
+                    bytes += extents[group.end].bytes;
                     group.end += 1;
-                } else if group.start > done && joins(group.start - 1, bytes) {
+                } else if group.start > done && self.may_join(&extents[group.start - 1], bytes) {
                     group.start -= 1;
-                    bytes += extents[group.start].1;
+                    bytes += extents[group.start].bytes;
                 } else {
                     break;
                 }
             }
+
             done = group.end;
             groups.push(group);
         }
         groups
+    }
+
+    /// Whether a group of `group_bytes` may take in a neighbour.
+    fn may_join(&self, neighbour: &Candidate, group_bytes: u64) -> bool {
+        let limit = MIN_MERGE_LIMIT.max(self.segment_bytes / COLD_PER_SEGMENT);
+        let fits = group_bytes + neighbour.bytes <= limit;
+        match neighbour.action {
+            Action::Copy => fits,
+            Action::MayMerge => fits && !self.is_low && neighbour.bytes <= 2 * group_bytes,
+            Action::Keep => false,
+        }
     }
 }
 
@@ -153,10 +169,10 @@ mod tests {
         let mut copied = 0;
         // Sizes that fall are the worst case.
         for bytes in (1000..2000).rev() {
-            extents.push((Action::Copy, bytes));
+            extents.push(Candidate { action: Action::Copy, bytes });
             let group = policy.group(&extents).pop().unwrap();
-            let merged: u64 = extents.drain(group).map(|(_, bytes)| bytes).sum();
-            extents.push((Action::MayMerge, merged));
+            let merged: u64 = extents.drain(group).map(|extent| extent.bytes).sum();
+            extents.push(Candidate { action: Action::MayMerge, bytes: merged });
             copied += merged;
             assert!(extents.len() <= 10, "{extents:?}");
         }

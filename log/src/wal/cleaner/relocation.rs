@@ -4,7 +4,7 @@
 //! Only then does a survey find the old files unused.
 use super::{
     Cleaner,
-    policy::{Action, Policy},
+    policy::{Action, Candidate, Policy},
 };
 use crate::{
     wal::{
@@ -59,6 +59,7 @@ impl Cleaner {
                 }
                 Err(CopyError::Target(error)) => (sources.iter().map(|source| source.file).collect(), error),
             };
+
             if is_out_of_space(&error) {
                 self.shared.supply.request_space();
             }
@@ -71,24 +72,32 @@ impl Cleaner {
     /// The cold files to write for a partition, each with its sources. From now on their entries cannot be truncated.
     fn plan(&mut self, core: &Core, chosen: &BTreeSet<FileId>, policy: Policy) -> Vec<(ColdHeader, Vec<Extent>)> {
         let mut state = core.lock();
-        let action = |extent: &Extent| match extent.file {
-            file if extent.range.end > state.committed_end() || self.failed.contains_key(&file) => Action::Keep,
-            file if chosen.contains(&file) => Action::Copy,
-            FileId::Cold(_) => Action::MayMerge,
-            FileId::Segment(_) => Action::Keep,
-        };
+        let committed_end = state.committed_end();
         let extents = state.durable().index.extents().iter();
-        let actions: Vec<_> = extents.map(|extent| (action(extent), extent.max_bytes())).collect();
-        let plan = |group| {
+        let candidates: Vec<_> = extents.map(|extent| self.classify(extent, committed_end, chosen)).collect();
+
+        let mut planned = Vec::new();
+        for group in policy.group(&candidates) {
             let durable = state.durable();
             let sources: Vec<Extent> = durable.index.extents().range(group).cloned().collect();
             let range = sources[0].range.start..sources[sources.len() - 1].range.end;
             self.last_cold += 1;
             let header = ColdHeader::new(self.last_cold, core.id(), durable.resets, range.clone(), &durable.log.terms);
             state.forbid_truncation_below(range.end);
-            (header, sources)
+            planned.push((header, sources));
+        }
+        planned
+    }
+
+    /// Decides what this round may do with an extent.
+    fn classify(&self, extent: &Extent, committed_end: u64, chosen: &BTreeSet<FileId>) -> Candidate {
+        let action = match extent.file {
+            file if extent.range.end > committed_end || self.failed.contains_key(&file) => Action::Keep,
+            file if chosen.contains(&file) => Action::Copy,
+            FileId::Cold(_) => Action::MayMerge,
+            FileId::Segment(_) => Action::Keep,
         };
-        policy.group(&actions).into_iter().map(plan).collect()
+        Candidate { action, bytes: extent.max_bytes() }
     }
 
     /// Writes a cold file durably, or leaves nothing behind.
@@ -96,6 +105,7 @@ impl Cleaner {
         let segments = &self.shared.segments;
         let side = segments.side_path(header.file());
         let file = segments.disk().create_new(&side).map_err(CopyError::Target)?;
+
         if let Err(error) = self.copy(&*file, header, sources).await {
             // If this fails, too, the next start removes the file.
             let _ = segments.disk().remove_file(&side);
@@ -108,6 +118,7 @@ impl Cleaner {
         let files = self.files();
         let reader = Reader { files, partition: header.partition };
         let step = self.options.commit_bytes;
+
         let mut table = Vec::new();
         let mut frames = Vec::new();
         let mut hash = None;
@@ -119,27 +130,31 @@ impl Cleaner {
                 if self.shared.queue.is_closed() {
                     return Err(CopyError::Closed);
                 }
-                // Synced in steps, so that a sync of the writer never waits for much more than one of its own batches.
+
+                // Sync in steps, so that a sync of the writer never waits for much more than one of its own batches.
                 if frames.len() as u64 >= step {
                     write_verified(file, &[(header.end() - frames.len() as u64, &frames)]).await?;
                     frames.clear();
                 }
+
                 let part = rest.start..rest.end.min(rest.start + step.div_ceil(HEADER_LEN as u64));
                 let located = ReadSource::Sealed(source.clone(), part.clone(), header.terms.part(part));
                 for entry in reader.entries(vec![located], step).map_err(unreadable)? {
                     let next = hash.map(|before| Ok(log_hash(&before, entry.id.index, entry.id.term, entry.crc)));
                     let next = next.unwrap_or_else(|| stored_hash(entry.id.index))?;
-                    header.add(files, (&entry, next), &mut table, &mut frames);
+                    header.add(files, &entry, next, &mut table, &mut frames);
                     hash = Some(next);
                     rest.start += 1;
                 }
             }
+
             if hash != Some(stored_hash(rest.end - 1)?) {
                 let path = files.segments.path(source.file);
                 let what = format!("{}: the log hash of partition {} does not match", path.display(), header.partition);
                 return Err(unreadable(io::Error::new(io::ErrorKind::InvalidData, what)));
             }
         }
+
         let head = [header.encode(files), table].concat();
         write_verified(file, &[(0, &head), (header.end() - frames.len() as u64, &frames)]).await
     }

@@ -24,7 +24,7 @@ pub struct ClientListener {
     tls: Option<NodeTls>,
     start_timeout: Duration,
     audit: ConnectionAudit,
-    /// A task for each connection whose handshake is not complete. `None`: it has failed.
+    /// A task for each connection whose handshake is not complete. A task returns `None` if the handshake fails.
     handshakes: JoinSet<Option<ClientStream>>,
 }
 
@@ -49,7 +49,7 @@ impl ClientListener {
         ClientListener { listener, protocol, tls, start_timeout, audit, handshakes }
     }
 
-    /// Sets what gets the connections whose TLS handshakes fail.
+    /// Sets the audit that records the connections whose TLS handshakes fail.
     pub fn audit(mut self, audit: ConnectionAudit) -> Self {
         self.audit = audit;
         self
@@ -61,6 +61,7 @@ impl ClientListener {
         let ClientListener { listener, protocol, tls, start_timeout, audit, handshakes } = self;
         let protocol = *protocol;
         let start_timeout = *start_timeout;
+
         loop {
             let encrypted = async {
                 while let Some(finished) = handshakes.join_next().await {
@@ -74,6 +75,7 @@ impl ClientListener {
                 Either::Left((stream, _)) => return stream,
                 Either::Right((stream, _)) => stream,
             };
+
             let Some(tls) = tls else {
                 let connection = stream.connection();
                 return ClientStream::new(Box::new(stream), connection, protocol, start_timeout);
@@ -91,7 +93,7 @@ impl ClientListener {
     }
 }
 
-/// Does the TLS handshake of an accepted connection. `None`: it has failed.
+/// Does the TLS handshake of an accepted connection. `None`: the handshake has failed.
 async fn encrypt(
     stream: LimitedStream,
     tls: NodeTls,

@@ -16,7 +16,7 @@ use tokio::{
 /// detect silent clients.
 const HTTP2_PREFACE: usize = 24;
 
-/// A connection of a [`ClientListener`](super::ClientListener). It counts until it is dropped.
+/// A connection of a [`ClientListener`](super::ClientListener). It counts towards the limits until it is dropped.
 #[derive(Debug)]
 pub struct ClientStream {
     stream: Box<dyn ByteStream>,
@@ -27,7 +27,7 @@ pub struct ClientStream {
 }
 
 impl ClientStream {
-    /// What the handlers of its requests know of the connection.
+    /// The handle by which request handlers know this connection.
     pub fn connection(&self) -> ClientConnection {
         self.connection.clone()
     }
@@ -43,7 +43,8 @@ impl ClientStream {
             Protocol::Http1 | Protocol::Kafka => 1,
             Protocol::Grpc => HTTP2_PREFACE,
         };
-        // Estimates. Those of HTTP/2 include headers that have arrived only in part, and are decompressed.
+
+        // The sizes are estimates. That of HTTP/2 includes headers that have arrived only in part, and are decompressed.
         connection.count_server(match protocol {
             Protocol::Http1 | Protocol::Kafka => 24 << 10,
             Protocol::Grpc => 96 << 10,
@@ -60,6 +61,7 @@ impl AsyncRead for ClientStream {
             self.connection.note_read();
             return Poll::Ready(result);
         }
+
         if self.missing > 0 {
             ready!(self.start.as_mut().poll(cx));
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));

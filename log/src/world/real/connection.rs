@@ -1,8 +1,9 @@
 //! What a connection costs, and which one is closed when there are too many.
 //!
-//! A connection is *anonymous* until its client signs in, and all anonymous ones share an [`AnonymousMemory`]. New ones
-//! cannot be refused when it is full, because every client is anonymous at first. So others are closed instead: of the
-//! address that has the most memory, the one that has had the most for the longest time.
+//! A connection is *anonymous* until its client signs in, and all anonymous ones share an [`AnonymousMemory`]. New
+//! connections cannot be refused when that memory is full, because every client is anonymous at first. So other
+//! connections are closed instead: of the address that uses the most memory, the one with the highest product of memory
+//! and age.
 //!
 //! **Invariant**: a connection that is signed in is never closed for another one.
 use crate::refusals::RefusalCounter;
@@ -24,9 +25,9 @@ use tokio::sync::{Notify, Semaphore};
 const ACCEPTED_BYTES: usize = 20 << 10;
 /// The largest message that is buffered before a server sees a request: one of a TLS handshake.
 const MAX_UNANSWERED: usize = 64 << 10;
-/// Estimated bytes that TLS and a server buffer for a client that takes nothing.
+/// Estimated bytes that TLS and a server buffer for a client that reads nothing.
 const BLOCKED_BYTES: usize = 128 << 10;
-/// Buffers and tables do not shrink, so a connection keeps this fraction of the most that its requests have had.
+/// Buffers and tables do not shrink, so a connection keeps this fraction of the peak memory of its requests.
 const KEPT_FRACTION: usize = 8;
 /// Time for a client to sign in, before a new connection to a full port may take its place.
 pub(super) const GRACE: Duration = Duration::from_millis(100);
@@ -116,7 +117,7 @@ struct Usage {
     input: Weak<Charge>,
 }
 
-/// Memory of an anonymous request. It counts until this is dropped, or its connection signs in.
+/// Memory of an anonymous request. The memory counts until the charge is dropped, or its connection signs in.
 #[derive(Debug)]
 pub struct Charge {
     connection: ClientConnection,
@@ -125,8 +126,8 @@ pub struct Charge {
     bytes: AtomicUsize,
 }
 
-/// Whether one client may hold this much of something. It must leave a third as much to others, so the first client gets
-/// three quarters, and the second one three quarters of the rest.
+/// Whether one client may hold `own` units of a resource, of which `all` are in use. The client must leave a third of its
+/// own amount to others, so the first client gets three quarters, and the second one three quarters of the rest.
 pub fn is_fair_share(own: usize, all: usize, limit: usize) -> bool {
     all <= limit && own.saturating_sub(1) <= (limit - all).saturating_mul(3)
 }
@@ -167,6 +168,7 @@ impl Table {
         if *of_network == 0 {
             self.by_network.remove(&entry.network);
         }
+
         self.used = self.used + bytes - entry.bytes;
         entry.bytes = bytes;
     }
@@ -249,6 +251,7 @@ impl ClientConnection {
             table.last_id += 1;
             table.last_id
         };
+
         let state = State {
             id,
             address,
@@ -259,6 +262,7 @@ impl ClientConnection {
             usage: Mutex::default(),
             last_read: Mutex::new(Instant::now()),
         };
+
         let connection = ClientConnection(Arc::new(state));
         connection.update(|_| ());
         connection
@@ -325,13 +329,13 @@ impl ClientConnection {
         charge
     }
 
-    /// Fails if the connection is closed. Otherwise wakes this task when it is.
+    /// Fails if the connection is closed. Otherwise registers this task, to be woken when the connection closes.
     pub(super) fn check_open(&self, side: Side, cx: &Context<'_>) -> io::Result<()> {
         self.0.closer.tasks[side as usize].register(cx.waker());
         if self.is_closed() { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
     }
 
-    /// When its server last took bytes from it. A request that is handled now has waited at least since then.
+    /// When the server last read from the connection. A request that is handled now has waited at least since then.
     pub fn last_read(&self) -> Instant {
         *lock(&self.0.last_read)
     }
@@ -373,11 +377,13 @@ impl ClientConnection {
         let mut usage = lock(usage);
         change(&mut usage);
         is_signed_in.store(usage.name.is_some(), Ordering::Release);
+
         let mut table = lock(&memory.0);
         if usage.name.is_some() || self.is_closed() {
             table.remove(*id);
             return;
         }
+
         table.entries.entry(*id).or_insert_with(|| Entry {
             network: address.map_or(Ipv6Addr::UNSPECIFIED.into(), network),
             port: port.clone(),
@@ -386,6 +392,7 @@ impl ClientConnection {
             closer: closer.clone(),
         });
         table.resize(*id, usage.bytes());
+
         while table.used > table.limit
             && let Some(victim) = table.victim(|_| true)
         {
@@ -408,6 +415,7 @@ impl Charge {
         } else {
             self.connection.update(|usage| usage.charged += bytes);
         }
+
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         !self.connection.is_closed()
     }

@@ -49,6 +49,7 @@ impl Disk for RealDisk {
             // An earlier attempt may have ended after creating the directory and before syncing its parent.
             return sync_parent(path);
         }
+
         if let Some(parent) = named_parent(path) {
             self.create_dir_all(parent)?;
         }
@@ -165,7 +166,7 @@ impl DiskFile for RealFile {
         const LARGEST_FOLIO: u64 = 2 << 20;
         let from = offset - offset % LARGEST_FOLIO;
         let len = std::num::NonZeroU64::new((offset + len).next_multiple_of(LARGEST_FOLIO) - from);
-        // It is only advice.
+        // This is only advice to the kernel, so an error does not matter.
         let _ = rustix::fs::fadvise(&self.0, from, len, rustix::fs::Advice::DontNeed);
     }
 

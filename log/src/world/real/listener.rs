@@ -51,12 +51,12 @@ pub(super) struct LimitedListener {
     port: Arc<Port>,
     memory: AnonymousMemory,
     has_sign_in: bool,
-    /// An accepted connection that waits for its place.
+    /// An accepted connection that waits for a permit of the port.
     waiting: Option<(TcpStream, IpAddr)>,
     refusals: RefusalCounter<Instant>,
 }
 
-/// A connection of a [`LimitedListener`]. It counts until it is dropped.
+/// A connection of a [`LimitedListener`]. It counts towards the limits until it is dropped.
 #[derive(Debug)]
 pub(super) struct LimitedStream {
     stream: TcpStream,
@@ -98,11 +98,13 @@ impl LimitedListener {
             if self.waiting.is_none() {
                 self.waiting = Some(self.next_socket().await);
             }
+
             if self.port.free.available_permits() == 0 {
                 self.memory.make_room(&self.port);
             }
             let Ok(Ok(permit)) = timeout(GRACE / 10, self.port.free.clone().acquire_owned()).await else { continue };
             let Some((stream, address)) = self.waiting.take() else { continue };
+
             let connection = ClientConnection::new(Some(address), self.port.clone(), self.memory.clone());
             let write_timeout = self.write_timeout;
             let stream = LimitedStream { stream, address, write_timeout, blocked: None, connection, _permit: permit };
@@ -115,7 +117,7 @@ impl LimitedListener {
         }
     }
 
-    /// Continues after errors, because they are temporary.
+    /// Accepts the next socket. Continues after errors, because they are temporary.
     async fn next_socket(&self) -> (TcpStream, IpAddr) {
         loop {
             match self.listener.accept().await {
@@ -180,6 +182,7 @@ impl AsyncWrite for LimitedStream {
         self.connection.check_open(Side::Write, cx)?;
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
         self.connection.count_write(written.is_pending());
+
         let result = match written {
             Poll::Ready(result) => result,
             Poll::Pending => {
@@ -191,6 +194,7 @@ impl AsyncWrite for LimitedStream {
                 rustix::io::writev(&self.stream, parts).map_err(|_| io::ErrorKind::TimedOut.into())
             }
         };
+
         self.blocked = None;
         Poll::Ready(result)
     }

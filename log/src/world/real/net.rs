@@ -112,6 +112,7 @@ impl Net for RealNet {
                 stream.set_nodelay(true).map_err(unreachable)?;
                 self.open(Box::new(stream), node).await.map_err(unreachable)
             };
+
             let connection = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| {
                 Err(NetError::Unreachable(format!("{address}: no response within {CONNECT_TIMEOUT:?}")))
             })?;
@@ -143,6 +144,7 @@ impl Net for RealNet {
             let (accepted, connections) = mpsc::channel(ACCEPTED_CONNECTIONS);
             let tls = self.tls.clone();
             let port = Arc::new(PeerPort { tls, accepted, audit, refusals: Mutex::default() });
+
             tokio::spawn(async move {
                 while let Either::Left((stream, _)) =
                     select(pin!(listener.accept()), pin!(port.accepted.closed())).await
@@ -156,7 +158,7 @@ impl Net for RealNet {
 }
 
 impl RealNet {
-    /// Checks that the other side is this node, if there is TLS.
+    /// Opens the calling side of a connection. With TLS, checks that `node` is at the other end.
     async fn open(&self, stream: Box<dyn ByteStream>, node: NodeId) -> io::Result<Connection> {
         match &self.tls {
             None => exchange_preface(stream, None).await,
@@ -167,7 +169,7 @@ impl RealNet {
         }
     }
 
-    /// Its carrier counts towards the limits of the port.
+    /// Opens the called side of a tunnel. Only the carrier of the tunnel counts towards the limits of the port.
     async fn accept_tunnel(&self, stream: Box<dyn ByteStream>) -> io::Result<Connection> {
         match &self.tls {
             None => exchange_preface(stream, None).await,
@@ -185,7 +187,7 @@ fn carry(carrier: Connection) -> DuplexStream {
     let (near, far) = duplex(TUNNEL_BYTES);
     let (mut reader, mut writer) = split(far);
 
-    // Only the end of a source ends the task: the other direction may still have the reason.
+    // Only the end of a source ends the task, not a failed write: the other direction may still bring the reason.
     let send = async move {
         let mut chunk = vec![0; TUNNEL_BYTES];
         while let Ok(length @ 1..) = reader.read(&mut chunk).await {
@@ -199,6 +201,7 @@ fn carry(carrier: Connection) -> DuplexStream {
             }
         }
     };
+
     tokio::spawn(async move {
         select(pin!(send), pin!(receive)).await;
     });
@@ -261,6 +264,7 @@ async fn exchange_preface(mut stream: Box<dyn ByteStream>, peer: Option<ProvenPe
     if stream.write_all(PREFACE).await.is_ok() {
         stream.flush().await.ok();
     }
+
     let mut received = [0; PREFACE.len()];
     match stream.read_exact(&mut received).await {
         Ok(_) if received == *PREFACE => Ok(connection(stream, peer)),
@@ -279,6 +283,7 @@ pub(super) fn connection(stream: Box<dyn ByteStream>, peer: Option<ProvenPeer>) 
     let (reader, writer) = split(stream);
     let (outgoing, packets) = mpsc::channel(OUTGOING_PACKETS);
     let (lost, ended) = oneshot::channel();
+
     tokio::spawn(async move {
         let end = async {
             // If the owner drops the connection, the last packets may still be queued, such as the reason of a refusal.
@@ -288,6 +293,7 @@ pub(super) fn connection(stream: Box<dyn ByteStream>, peer: Option<ProvenPeer>) 
         };
         select(pin!(send(writer, packets)), pin!(end)).await;
     });
+
     let receiver = Receiver {
         stream: reader,
         peer,
@@ -305,6 +311,7 @@ pub(super) fn connection(stream: Box<dyn ByteStream>, peer: Option<ProvenPeer>) 
             }
         }
     });
+
     Connection { outgoing, incoming: incoming.fuse().boxed(), peer: node }
 }
 
@@ -317,6 +324,7 @@ async fn send(mut stream: WriteHalf<Box<dyn ByteStream>>, mut packets: mpsc::Rec
             Either::Left((None, _)) => break,
             Either::Right(_) => Packet::default(),
         };
+
         let mut frames = Vec::new();
         add_frame(&first, &mut frames);
         while frames.len() < WRITE_BYTES
@@ -324,11 +332,13 @@ async fn send(mut stream: WriteHalf<Box<dyn ByteStream>>, mut packets: mpsc::Rec
         {
             add_frame(&packet, &mut frames);
         }
+
         // With TLS, a part that the socket did not take at once waits for the flush.
         if stream.write_all(&frames).await.is_err() || stream.flush().await.is_err() {
             return;
         }
     }
+
     let _ = stream.shutdown().await;
 }
 
@@ -360,6 +370,7 @@ impl Receiver {
             if length > PACKET_BYTES {
                 return Err(format!("a packet of {length} bytes is larger than the limit of {PACKET_BYTES}"));
             }
+
             let missing = (HEADER_LEN + length).saturating_sub(self.buffer.len());
             if missing == 0 {
                 let mut frame = self.buffer.split_to(HEADER_LEN + length).freeze();
@@ -369,6 +380,7 @@ impl Receiver {
                 }
                 return packet::decode(frame).map(Some).map_err(|error| error.to_string());
             }
+
             self.buffer.reserve(missing);
             let read = match select(pin!(self.stream.read_buf(&mut self.buffer)), &mut self.silence).await {
                 // A killed process does not end its TLS session.
@@ -376,6 +388,7 @@ impl Receiver {
                 Either::Left((read, _)) => Some(read),
                 Either::Right(_) => None,
             };
+
             match read {
                 Some(Ok(0)) if self.buffer.is_empty() => return Ok(None),
                 Some(Ok(0)) => return Err("closed within a packet".into()),

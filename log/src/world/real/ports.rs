@@ -43,10 +43,12 @@ impl Claims {
         if !(1..=BLOCK).contains(&count) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("cannot reserve {count} ports at once")));
         }
+
         loop {
             if self.left.len() < count.into() {
                 self.claim_block()?;
             }
+
             let first = self.left.start;
             self.left.start += count;
             if (first..first + count).all(is_free) {
@@ -76,14 +78,11 @@ impl Claims {
     }
 }
 
-/// Whether a node could bind the port. This socket does not listen: a child process that another thread is just starting has a
-/// copy of it for a moment, and a listening copy would keep the node out.
+/// Whether a node could bind the port. This socket does not listen: a child process that another thread is just starting
+/// has a copy of it for a moment, and a listening copy would keep the node out.
 fn is_free(port: u16) -> bool {
-    let bind = |socket: TcpSocket| {
-        socket.set_reuseaddr(true)?;
-        socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
-    };
-    TcpSocket::new_v4().and_then(bind).is_ok()
+    let Ok(socket) = TcpSocket::new_v4() else { return false };
+    socket.set_reuseaddr(true).is_ok() && socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).is_ok()
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ const BLOCK_BYTES: usize = 1 << 10;
 const MAX_BLOCK_BYTES: usize = 1 << 30;
 /// Bytes of keys and values that are collected before they go to sled.
 const BUFFER_BYTES: usize = 1 << 20;
-/// The same for the number of removals. A range has to read past the removed pairs.
+/// Removals that are collected before they go to sled. A range has to read past the removed pairs.
 const BUFFER_REMOVALS: usize = 1024;
 /// How long sled's own threads may hold a store after it was dropped.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,9 +62,16 @@ struct RealStore {
 struct WriteBuffer {
     /// By [`full_key`]. `None`: the key is removed.
     changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// Both also count changes that later ones have replaced.
+    /// This and `removals` also count changes that later ones have replaced.
     bytes: usize,
     removals: usize,
+}
+
+/// Neighboring pairs, as one value of sled.
+struct Block {
+    /// The last key that belongs to the block. sled stores the block under it.
+    last_key: sled::IVec,
+    encoded: sled::IVec,
 }
 
 type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
@@ -83,6 +90,14 @@ fn catch_panic<T>(what: &str, call: impl FnOnce() -> Result<T, sled::Error>) -> 
         Ok(Err(error)) => Err(StoreError::Failed(format!("{what}: {error}"))),
         Err(payload) => Err(StoreError::Panicked(format!("{what}: {}", panic_message(payload.as_ref())))),
     }
+}
+
+/// Drops a database. Its destructor flushes, and may panic.
+fn drop_db(what: &str, db: sled::Db) -> Result<(), StoreError> {
+    catch_panic(what, || {
+        drop(db);
+        Ok(())
+    })
 }
 
 fn io_failure(what: &str, path: &Path, error: &io::Error) -> StoreError {
@@ -163,13 +178,13 @@ fn sync_dir(dir: Option<&Path>) {
     }
 }
 
+fn file_names(dir: &Path) -> io::Result<Vec<String>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+}
+
 impl Views for RealViews {
     fn list(&self, dir: &Path) -> Result<Vec<String>, StoreError> {
-        let read = || -> io::Result<Vec<String>> {
-            let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-            names.collect()
-        };
-        match read() {
+        match file_names(dir) {
             Ok(mut names) => {
                 names.sort_unstable();
                 Ok(names)
@@ -188,6 +203,7 @@ impl Views for RealViews {
             .map_err(|error| io_failure("create", parent, &error))?;
         fs::DirBuilder::new().mode(DIRECTORY_MODE).create(path).map_err(|error| io_failure("create", path, &error))?;
         sync_dir(Some(parent));
+
         open(path, &sled_config(path, cache_bytes).create_new(true))
     }
 
@@ -202,6 +218,7 @@ impl Views for RealViews {
         if to.exists() {
             return Err(StoreError::Failed(format!("cannot rename: {} exists already", to.display())));
         }
+
         fs::rename(from, to).map_err(|error| io_failure("rename", from, &error))?;
         sync_dir(to.parent());
         Ok(())
@@ -221,11 +238,13 @@ impl RealStore {
         self.db.as_ref().expect("only `close` takes it, which consumes the store")
     }
 
-    /// The block that a key belongs to: its own key, and its content.
-    fn block_of(&self, key: &[u8]) -> Result<(sled::IVec, sled::IVec), sled::Error> {
+    /// The block that a key belongs to.
+    fn block_of(&self, key: &[u8]) -> Result<Block, sled::Error> {
         let found = self.db().range::<&[u8], _>(key..).next().transpose()?;
         // The key of the last block is after all others.
-        Ok(found.unwrap_or_else(|| (sled::IVec::from(&[LAYOUT[0], u8::MAX]), encode_block(&[]).into())))
+        let (last_key, encoded) =
+            found.unwrap_or_else(|| (sled::IVec::from(&[LAYOUT[0], u8::MAX]), encode_block(&[]).into()));
+        Ok(Block { last_key, encoded })
     }
 
     /// The first `limit` pairs of a range of full keys, among those that sled has and the buffer does not change.
@@ -235,11 +254,13 @@ impl RealStore {
         direction: Direction,
         limit: usize,
     ) -> Result<Vec<Pair>, sled::Error> {
-        let last = match range.1 {
-            Bound::Included(key) | Bound::Excluded(key) => Bound::Included(self.block_of(key)?.0),
+        let (from, to) = range;
+        let last = match to {
+            Bound::Included(key) | Bound::Excluded(key) => Bound::Included(self.block_of(key)?.last_key),
             Bound::Unbounded => Bound::Unbounded,
         };
-        let mut blocks = in_direction(self.db().range((range.0.map(sled::IVec::from), last)), direction);
+        let mut blocks = in_direction(self.db().range((from.map(sled::IVec::from), last)), direction);
+
         let mut found = Vec::new();
         while found.len() < limit {
             let Some((_, block)) = blocks.next().transpose()? else { break };
@@ -259,25 +280,30 @@ impl RealStore {
         if changes.is_empty() {
             return Ok(());
         }
-        catch_panic("apply", || {
-            let mut writes = sled::Batch::default();
-            let mut changes = changes.iter().peekable();
-            while let Some(first) = changes.next() {
-                let (last, block) = self.block_of(first.0)?;
-                let mut old = decode_block(&block)?.into_iter().peekable();
-                let mut pairs = Vec::with_capacity(old.len() + 1);
-                let mut next = Some(first);
-                while let Some((key, value)) = next {
-                    pairs.extend(std::iter::from_fn(|| old.next_if(|(old, _)| *old < &key[..])));
-                    old.next_if(|(old, _)| old == key);
-                    pairs.extend(value.as_deref().map(|value| (&key[..], value)));
-                    next = changes.next_if(|(key, _)| key[..] <= last[..]);
-                }
-                pairs.extend(old);
-                write_block(&mut writes, &last, &pairs);
+        catch_panic("apply", || self.write_changes(&changes))
+    }
+
+    /// Merges sorted changes into their blocks, and writes these blocks atomically.
+    fn write_changes(&self, changes: &BTreeMap<Vec<u8>, Option<Vec<u8>>>) -> Result<(), sled::Error> {
+        let mut writes = sled::Batch::default();
+        let mut changes = changes.iter().peekable();
+        while let Some(first @ (first_key, _)) = changes.next() {
+            let Block { last_key, encoded } = self.block_of(first_key)?;
+            let mut old = decode_block(&encoded)?.into_iter().peekable();
+
+            let mut pairs = Vec::with_capacity(old.len() + 1);
+            let mut next = Some(first);
+            while let Some((key, value)) = next {
+                pairs.extend(std::iter::from_fn(|| old.next_if(|(old, _)| *old < &key[..])));
+                old.next_if(|(old, _)| old == key);
+                pairs.extend(value.as_deref().map(|value| (&key[..], value)));
+                next = changes.next_if(|(key, _)| key[..] <= last_key[..]);
             }
-            self.db().apply_batch(writes)
-        })
+            pairs.extend(old);
+
+            write_block(&mut writes, &last_key, &pairs);
+        }
+        self.db().apply_batch(writes)
     }
 }
 
@@ -287,9 +313,10 @@ impl ViewStore for RealStore {
         if let Some(value) = self.buffer.changes.get(&key) {
             return Ok(value.clone());
         }
+
         catch_panic("get", || {
-            let (_, block) = self.block_of(&key)?;
-            let found = decode_block(&block)?.into_iter().find(|(found, _)| *found == key);
+            let block = self.block_of(&key)?;
+            let found = decode_block(&block.encoded)?.into_iter().find(|(found, _)| *found == key);
             Ok(found.map(|(_, value)| value.to_vec()))
         })
     }
@@ -310,14 +337,17 @@ impl ViewStore for RealStore {
             Bound::Unbounded => Bound::Excluded([LAYOUT, tree.as_bytes(), &[END_OF_TREE + 1]].concat()),
             bound => bound,
         };
+
         if is_empty(&from, &to) {
             return Ok(Vec::new());
         }
+
         let range = (from.as_ref().map(Vec::as_slice), to.as_ref().map(Vec::as_slice));
         let mut found = catch_panic("range", || self.unchanged_pairs(range, direction, limit))?;
         let changes = in_direction(self.buffer.changes.range::<[u8], _>(range), direction);
         found.extend(changes.filter_map(|(key, value)| Some((key.clone(), value.clone()?))).take(limit));
         found.sort();
+
         let skipped = full_key(tree, &[]).len();
         let first = in_direction(found.into_iter(), direction).take(limit);
         Ok(first.map(|(mut key, value)| (key.split_off(skipped), value)).collect())
@@ -331,6 +361,7 @@ impl ViewStore for RealStore {
             buffer.removals += usize::from(value.is_none());
             buffer.changes.insert(key, value);
         }
+
         if buffer.bytes < BUFFER_BYTES && buffer.removals < BUFFER_REMOVALS { Ok(()) } else { self.write_buffer() }
     }
 
@@ -341,11 +372,7 @@ impl ViewStore for RealStore {
 
     fn close(mut self: Box<Self>) -> Result<(), StoreError> {
         self.flush()?;
-        let db = self.db.take();
-        catch_panic("close", || {
-            drop(db);
-            Ok(())
-        })
+        self.db.take().map_or(Ok(()), |db| drop_db("close", db))
     }
 }
 
@@ -362,12 +389,6 @@ impl Drop for RealStore {
     fn drop(&mut self) {
         let Some(db) = self.db.take() else { return };
         // The destructor may hang, so it gets its own thread. Without one the store is leaked, which is acceptable.
-        let release = move || {
-            drop(catch_panic("release", || {
-                drop(db);
-                Ok(())
-            }))
-        };
-        let _ = thread::Builder::new().name("view-store".to_owned()).spawn(release);
+        let _ = thread::Builder::new().name("view-store".to_owned()).spawn(move || drop(drop_db("release", db)));
     }
 }
