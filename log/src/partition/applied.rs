@@ -2,7 +2,10 @@
 use super::{
     LimitUsage, Table,
     checkpoint::{Archive, ArchivedEntry, Base, LogStart, has_whole_history},
-    fold::{CursorVerdict, Fold, FoldImage, FoldOptions, LogPosition, Rejection, SnapshotError, TrimPoint, Verdict},
+    fold::{
+        CursorVerdict, Fold, FoldImage, FoldOptions, ImageEnd, LogPosition, Rejection, SnapshotError, TrimPoint,
+        Verdict,
+    },
     machine::{CommittedEntry, Machine, MachineImage, TableImage},
 };
 use crate::{
@@ -28,9 +31,9 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// What a record counts for in a key index on disk: its position in the view, and its key in the checkpoints.
+/// Bytes that one record counts for in a key index on disk: its position in the view, and its key in the checkpoints.
 const INDEX_BYTES: u64 = 256;
-/// Bytes of a checkpoint that are not worth saving.
+/// A checkpoint of at most this many bytes is not worth shrinking.
 const SMALL_CHECKPOINT: u64 = 16 << 10;
 
 /// The state of one replica. The Raft state machine updates it; everything else reads it.
@@ -58,10 +61,30 @@ pub(crate) struct AppliedState {
 struct State {
     fold: Fold,
     machine: Option<Box<dyn Machine>>,
-    /// The log up to it may be purged. Replicas have different bases, so it is not in the fold.
+    /// The log up to the base may be purged. Replicas have different bases, so the base is not part of the fold.
     base: Option<Base>,
-    /// The machine has said that it needs no entry below this index. Asking it again may take long.
+    /// The machine has reported that it needs no entry below this index. Cached, because asking the machine may take long.
     unneeded_below: u64,
+}
+
+/// How far a replica has applied its log. All fields are of the same entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AppliedPosition {
+    /// The last applied entry.
+    pub last: Option<LogId>,
+    /// The applied offset.
+    pub end: Offset,
+    /// The log hash after the last applied entry.
+    pub hash: LogHash,
+    /// Total size in bytes of all applied batches.
+    pub batch_bytes: u64,
+}
+
+impl AppliedPosition {
+    /// Raft index after the last applied entry.
+    pub(crate) fn next_index(&self) -> u64 {
+        self.last.map_or(0, |last| last.index + 1)
+    }
 }
 
 impl AppliedState {
@@ -111,6 +134,7 @@ impl AppliedState {
     pub(crate) fn apply(&self, id: LogId, batch: &Batch) -> ApplyResult {
         let mut state = self.state();
         let applied = state.fold.apply(id, batch);
+
         let accepted = !matches!(applied.verdict, Verdict::Rejected(_));
         if accepted
             && (applied.end > applied.base || batch.command_header().is_some())
@@ -122,6 +146,7 @@ impl AppliedState {
             self.start.fetch_max(state.fold.start, Ordering::AcqRel);
         }
         drop(state);
+
         self.next_index.store(id.index + 1, Ordering::Release);
         self.end.store(applied.end, Ordering::Release);
         applied
@@ -204,7 +229,8 @@ impl AppliedState {
     }
 
     /// For a state that becomes the base of `current`: drops the keys that `current` has forgotten, if they are many.
-    /// `conditions` returns the keys in the conditions of some entries. These stay, so that a replay has the same verdicts.
+    /// `conditions` returns the keys that the conditions of a range of entries name. These keys stay, so that a replay has
+    /// the same verdicts.
     pub(crate) fn drop_forgotten_keys(
         &self,
         current: &AppliedState,
@@ -214,11 +240,13 @@ impl AppliedState {
         if !current.has_excess_keys(bytes) {
             return Ok(());
         }
+
         let (known, end) = {
             let fold = &current.state().fold;
             (fold.keys.clone().unwrap_or_default(), fold.last.map_or(0, |last| last.index + 1))
         };
         let named = conditions(self.next_index()..end)?;
+
         if let Some(keys) = &mut self.state().fold.keys {
             keys.retain(|key| known.last(key).is_some() || named.contains(key));
         }
@@ -240,7 +268,7 @@ impl AppliedState {
         points[..points.partition_point(is_unneeded)].last().copied()
     }
 
-    /// Frees the memory of the keys that trims have forgotten. Entries are applied in between.
+    /// Frees the memory of the keys that trims have forgotten. Yields after each shard, so that entries can be applied meanwhile.
     pub(crate) async fn sweep_keys(&self) {
         let shards = self.state().fold.keys.as_mut().map(|keys| keys.take_unswept());
         for shard in shards.unwrap_or_default() {
@@ -264,16 +292,11 @@ impl AppliedState {
         self.state().fold.last
     }
 
-    /// The last applied entry, and the applied offset after it.
-    pub(crate) fn position(&self) -> (Option<LogId>, Offset) {
+    /// How far the log is applied.
+    pub(crate) fn position(&self) -> AppliedPosition {
         let state = self.state();
-        (state.fold.last, state.fold.end)
-    }
-
-    /// The index after the last applied entry, and the log hash there.
-    pub(crate) fn log_end(&self) -> (u64, LogHash) {
-        let state = self.state();
-        (state.fold.last.map_or(0, |last| last.index + 1), state.fold.hash)
+        let Fold { last, end, hash, bytes, .. } = state.fold;
+        AppliedPosition { last, end, hash, batch_bytes: bytes }
     }
 
     /// The machine's state as input for its index, if it has one.
@@ -284,12 +307,6 @@ impl AppliedState {
     /// Term of the last applied entry.
     pub(crate) fn term(&self) -> Term {
         self.last().map_or(0, |id| id.term)
-    }
-
-    /// The last applied entry, and the total size in bytes of all applied batches.
-    pub(crate) fn progress(&self) -> (Option<LogId>, u64) {
-        let state = self.state();
-        (state.fold.last, state.fold.bytes)
     }
 
     /// The last membership, encoded, and the entry it came from.
@@ -392,12 +409,12 @@ impl AppliedState {
         self.state().base.as_ref().map(|base| base.summary.position())
     }
 
-    /// The base, with the entries that are kept of those up to it.
+    /// The base, with its archive.
     pub(crate) fn base_with_archive(&self) -> Option<Base> {
         self.state().base.clone()
     }
 
-    /// Where the entries begin that this replica keeps, in its log or in its archive.
+    /// The beginning of the entries that this replica keeps, in its log or in its archive.
     pub(crate) fn log_start(&self) -> LogStart {
         self.state().base.as_ref().map(|base| base.summary.start).unwrap_or_default()
     }
@@ -515,6 +532,7 @@ impl AppliedState {
         if self.rebuilds_from(snapshot) {
             return Ok(());
         }
+
         let state = self.state();
         let checked = state.machine.as_ref().map_or(Ok(()), |machine| machine.check(&snapshot.machine, table));
         checked.map_err(SnapshotError::Machine)
@@ -530,16 +548,18 @@ impl AppliedState {
         if let Some(archive) = archive.filter(|_| self.rebuilds_from(snapshot)) {
             return self.rebuild(snapshot, &mut archive.entries_from(self.next_index()));
         }
+
         let fold = Fold::restore(snapshot, self.options)?;
         let mut state = self.state();
         if let Some(machine) = state.machine.as_mut() {
             machine.install(&snapshot.machine, table).map_err(SnapshotError::Machine)?;
         }
+
         self.replace_fold(state, fold);
         Ok(())
     }
 
-    /// As [`AppliedState::install`], but the machine keeps its state, and applies the entries between that and the snapshot.
+    /// As [`AppliedState::install`], but the machine keeps its state, and applies the entries from there up to the snapshot.
     pub(crate) fn rebuild(
         &self,
         snapshot: &pb::PartitionSnapshot,
@@ -547,10 +567,12 @@ impl AppliedState {
     ) -> Result<(), SnapshotError> {
         let fold = Fold::restore(snapshot, self.options)?;
         let mut state = self.state();
+
         for entry in entries {
             let ArchivedEntry { id, base, batch } = entry.map_err(SnapshotError::Archive)?;
             state.machine.iter_mut().for_each(|machine| machine.apply(CommittedEntry { id, base, batch: &batch }));
         }
+
         self.replace_fold(state, fold);
         Ok(())
     }
@@ -562,12 +584,13 @@ impl AppliedState {
         self.start.fetch_max(fold.start, Ordering::AcqRel);
         state.fold = fold;
         drop(state);
+
         self.publish();
         self.term_began.notify_waiters();
     }
 }
 
-/// Asks a machine whether it needs an entry up to this index, and remembers if not.
+/// Asks a machine whether it needs an entry up to this index. If it does not, raises `unneeded_below`.
 fn is_needed(machine: Option<&dyn Machine>, unneeded_below: &mut u64, index: u64) -> bool {
     if index >= *unneeded_below && !machine.is_some_and(|machine| machine.needs_entries_up_to(index)) {
         *unneeded_below = index + 1;
@@ -582,8 +605,7 @@ pub(crate) struct Image {
 }
 
 impl Image {
-    /// Index of the last entry in the image, and the total size in bytes of all batches up to it.
-    pub(crate) fn reached(&self) -> (u64, u64) {
+    pub(crate) fn reached(&self) -> ImageEnd {
         self.fold.reached()
     }
 

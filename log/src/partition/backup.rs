@@ -1,6 +1,7 @@
 //! Reads this replica for a backup: its end, its base, and its entries as they are stored.
 use super::{Partition, checkpoint::BaseImage};
 use crate::{
+    error::LogError,
     raft,
     world::{self, Instant},
 };
@@ -9,7 +10,7 @@ use corduroy_proto::{
     v1::{self as pb, read_replica_request, read_replica_response::Part},
 };
 use prost::Message as _;
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, io, time::Duration};
 
 /// Approximate bytes of entries in one response.
 const READ_BYTES: u64 = 2 << 20;
@@ -27,6 +28,21 @@ pub(super) struct BackupLeases {
     base: Option<BaseImage>,
 }
 
+/// Why a request of a backup cannot be answered. The backup gets the text, and tries again.
+#[derive(Debug, thiserror::Error)]
+enum ReplicaReadError {
+    #[error("unknown kind of request: this node may run an older build")]
+    UnknownRequest,
+    #[error("the log has no base")]
+    NoBase,
+    #[error("entry {0} is purged, or not applied yet")]
+    MissingEntry(u64),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 impl Partition {
     /// Answers a request of a backup.
     pub(crate) async fn read_replica(&self, part: Option<read_replica_request::Part>) -> pb::ReadReplicaResponse {
@@ -34,57 +50,62 @@ impl Partition {
             Some(read_replica_request::Part::End(_)) => self.read_end().await,
             Some(read_replica_request::Part::BaseOffset(offset)) => self.read_base_chunk(offset).await,
             Some(read_replica_request::Part::Entries(range)) => self.read_stored_entries(range).await,
-            None => Err("unknown kind of request: this node may run an older build".into()),
+            None => Err(ReplicaReadError::UnknownRequest),
         };
+
         let node = self.core.host.node;
         let part = part.unwrap_or_else(|why| Part::Retry(format!("node {node}: {why}")));
         pb::ReadReplicaResponse { node, part: Some(part) }
     }
 
-    async fn read_end(&self) -> Result<Part, String> {
-        self.core.await_consistency(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
+    async fn read_end(&self) -> Result<Part, ReplicaReadError> {
+        self.core.await_consistency(Consistency::Linearizable).await?;
+
         let first = self.core.applied.base().map_or(0, |base| base.index);
-        let (next, hash) = self.core.applied.log_end();
+        let applied = self.core.applied.position();
         let cluster_id = self.core.host.wal.cluster().0.to_vec().into();
-        Ok(Part::End(pb::ReplicaEnd { cluster_id, first, next, log_hash: hash.to_vec().into() }))
+        let log_hash = applied.hash.to_vec().into();
+        Ok(Part::End(pb::ReplicaEnd { cluster_id, first, next: applied.next_index(), log_hash }))
     }
 
-    async fn read_base_chunk(&self, offset: u64) -> Result<Part, String> {
-        // A task of its own: if a large table takes longer to verify than the caller waits, its next attempt finds it.
+    async fn read_base_chunk(&self, offset: u64) -> Result<Part, ReplicaReadError> {
+        // Verifying a large table may take longer than the backup waits. A separate task finishes that for the backup's next attempt.
         let partition = self.clone();
-        let base =
-            world::spawn(async move { partition.lease_base().await }).await.map_err(|error| error.to_string())??;
-        base.read_chunk(offset).await.map(Part::Base).map_err(|error| error.to_string())
+        let base = world::spawn(async move { partition.lease_base().await }).await.map_err(io::Error::other)??;
+        Ok(Part::Base(base.read_chunk(offset).await?))
     }
 
-    async fn lease_base(&self) -> Result<BaseImage, String> {
+    async fn lease_base(&self) -> Result<BaseImage, ReplicaReadError> {
         let mut leases = self.core.backup.lock().await;
-        let next = self.core.applied.base().ok_or("the log has no base")?.index;
+        let next = self.core.applied.base().ok_or(ReplicaReadError::NoBase)?.index;
         let last = next.strict_sub(1);
+
         let base = match leases.base.take().filter(|base| base.index() == last) {
             Some(base) => Ok(base),
             None => self.core.host.checkpoints.checkpoints().read_base(self.id(), last).await,
         };
+
         leases.positions.insert(next, Instant::now());
-        Ok(leases.base.insert(base.map_err(|error| error.to_string())?).clone())
+        Ok(leases.base.insert(base?).clone())
     }
 
-    async fn read_stored_entries(&self, pb::EntryRange { from, to }: pb::EntryRange) -> Result<Part, String> {
+    async fn read_stored_entries(&self, pb::EntryRange { from, to }: pb::EntryRange) -> Result<Part, ReplicaReadError> {
         let end = to.min(self.core.applied.next_index()).min(from.saturating_add(READ_ENTRIES));
         let log = self.core.log.wal().clone();
-        let read = world::spawn_blocking(move || log.entries(from..end, READ_BYTES)).await;
-        let entries = read.and_then(|read| read).map_err(|error| error.to_string())?;
+        let entries = world::spawn_blocking(move || log.entries(from..end, READ_BYTES)).await??;
         if entries.first().is_none_or(|first| first.id.index != from) {
-            return Err(format!("entry {from} is purged, or not applied yet"));
+            return Err(ReplicaReadError::MissingEntry(from));
         }
+
         let mut leases = self.core.backup.lock().await;
         leases.positions.remove(&from);
         leases.positions.insert(from + entries.len() as u64, Instant::now());
+
         let entries = entries.into_iter().map(raft::wal_entry_to_wire).collect();
         Ok(Part::Entries(pb::EntryList { entries }.encode_to_vec().into()))
     }
 
-    /// Index of the first entry that a backup is about to read. Ends the leases of those that have stopped reading.
+    /// Index of the first entry that a backup is about to read. Ends the leases of backups that have stopped reading.
     pub(super) fn backup_position(&self) -> Option<u64> {
         // Locked for long only while the base is verified.
         let Ok(mut leases) = self.core.backup.try_lock() else { return Some(0) };

@@ -60,14 +60,14 @@ const LEADERSHIP_CHECK: Duration = Duration::from_millis(250);
 /// The outcome of a command batch that was committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// It was accepted, and is applied here.
+    /// The batch was accepted, and is applied here.
     Accepted {
         /// Offset of its first event. Without events: the next offset of the partition.
         base: Offset,
         /// The offset after its last event.
         end: Offset,
     },
-    /// Every replica ignores it, for this reason. Nothing has changed, so decide again on the applied state.
+    /// Every replica ignores the batch, for this reason. Nothing has changed, so decide again on the applied state.
     Rejected(String),
 }
 
@@ -137,7 +137,8 @@ impl Partition {
         self.core.applied.source_offsets()
     }
 
-    /// The current log time: the [estimate](crate::ClusterTime::estimate) of this node, but never earlier than the last applied batch. Command batches get a time from here on.
+    /// The current log time: the [estimate](crate::ClusterTime::estimate) of this node, but never earlier than the last applied batch.
+    /// New command batches get this time or a later one.
     pub fn log_time(&self) -> Timestamp {
         self.core.host.vitals.time().estimate.max(self.core.applied.time())
     }
@@ -186,7 +187,7 @@ impl fmt::Debug for CommandWriter {
 }
 
 impl CommandWriter {
-    /// The term it writes in.
+    /// The term in which this writer writes.
     pub fn term(&self) -> Term {
         self.term
     }
@@ -205,7 +206,7 @@ impl CommandWriter {
     }
 
     /// Sets whether the next batches are written even to a low disk, because they read records that can then be deleted. Returns
-    /// whether they are: the last quarter of the space below the low mark is not for them. So call it before each batch.
+    /// whether they will be: they may not use the last quarter of the space below the low mark. So call this before each batch.
     pub fn use_headroom(&mut self, is_wanted: bool) -> bool {
         self.uses_headroom = is_wanted && self.core.host.vitals.has_headroom();
         self.uses_headroom
@@ -235,23 +236,26 @@ impl CommandWriter {
         if !self.is_ready() {
             return not_now("the first command batch of this writer has not been accepted yet");
         }
+
         let batch = CommandBatch { term: self.term, sequence: self.next, ..batch };
         let prepared = core.prepare(&batch, self.uses_headroom)?;
-        // Before the first await. If the caller drops this future, the number stays unused, so the following batches are rejected.
+        // Count the batch before the first await. If the caller drops this future, the number stays unused, so later batches are rejected.
         self.next += 1;
+
         let newest = core.newest_writer.lock().await;
         if *newest != self.number {
             return not_now("a later writer of command batches was opened");
         }
         let outcome = core.propose(batch.term, prepared).await?;
         drop(newest);
+
         let is_confirmed = self.is_confirmed.clone();
         Ok(async move {
-            let decision = outcome.await?;
-            if matches!(decision, WriteOutcome::Accepted { .. }) {
+            let result = outcome.await?;
+            if matches!(result, WriteOutcome::Accepted { .. }) {
                 is_confirmed.store(true, Ordering::Release);
             }
-            Ok(decision)
+            Ok(result)
         })
     }
 }
@@ -269,6 +273,7 @@ impl Core {
             Err(LogError::Full { .. }) if uses_headroom || batch.only_frees_space() => {}
             checked => checked?,
         }
+
         // This never fails as busy: an executor has only a few batches in flight, and must not starve beside clients that append.
         let admitted = self.appends.charge(batch.bytes().len());
         Ok(PreparedBatch { batch, admitted })
@@ -281,9 +286,11 @@ impl Core {
     ) -> Result<impl Future<Output = Result<WriteOutcome, LogError>> + Send + use<>, LogError> {
         let core = self.clone();
         core.wake_for_write().await;
+
         let (responder, outcome) = ProgressResponder::complete_only();
         let proposed = core.raft.write(core.mark_unconfirmed_time(batch)).with_leader(term).responder(responder).await;
         proposed.map_err(|fatal| LogError::Stopped(format!("{}: {fatal}", core.name())))?;
+
         Ok(async move {
             let _admitted = admitted;
             let applied = await_outcome(&core, term, outcome).await?.data;

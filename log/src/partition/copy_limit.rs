@@ -27,8 +27,8 @@ impl CopyLimit {
     }
 }
 
-/// A token bucket whose times count from its beginning. Bytes are taken in the order of the calls, so nobody waits for
-/// those who come later.
+/// A token bucket whose times count from its creation. Bytes are taken in the order of the calls, so no sender waits for
+/// a later one.
 #[derive(Debug)]
 struct TokenBucket {
     bytes_per_second: u64,

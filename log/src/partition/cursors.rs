@@ -21,7 +21,7 @@ const METADATA_BYTES: usize = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Intent {
     Apply,
-    /// Nothing. So the request is harmless however often and late it arrives.
+    /// Only report that the change would have an effect. So the request is harmless, however often and late it arrives.
     Probe,
 }
 
@@ -105,7 +105,7 @@ impl Partition {
         Ok(self.core.applied.cursors())
     }
 
-    /// Whether this replica expects that a change has an effect. It may be behind.
+    /// Whether this replica expects that a change has an effect. The replica may be behind.
     pub(crate) fn expects_effect(&self, change: &CursorChange) -> bool {
         self.core.applied.verdict_without_effect(change).is_none()
     }
@@ -152,9 +152,9 @@ impl Partition {
 /// The result of a change that was not refused.
 #[derive(Debug)]
 pub(crate) enum ChangeResult {
-    /// With the cursor after it, if there is one.
+    /// The change is applied. Contains the cursor after it, if there is one.
     Done(Option<Cursor>),
-    /// See [`CursorVerdict::NotApplied`]. With the offset of the cursor.
+    /// See [`CursorVerdict::NotApplied`]. `offset` is the current offset of the cursor.
     NotApplied { offset: Offset },
 }
 

@@ -15,16 +15,16 @@ const FIRST_LEADER_INDEX: u64 = 1;
 const OUTAGE_TIMEOUTS: u32 = 6;
 
 /// The last leader that a replica knows of.
-pub(super) type LastLeader = Mutex<Option<Leader<Instant>>>;
+pub(super) type LastLeader = Mutex<Option<Leader>>;
 
 #[derive(Clone, Copy)]
-pub(super) struct Leader<T> {
+pub(super) struct Leader {
     node: NodeId,
     term: Term,
-    /// When it was last known to work.
-    active_at: T,
+    /// When the leader was last known to work.
+    active_at: Instant,
     /// When its messages began again after a silence. They may be old ones, which waited while this process was paused.
-    resumed_at: Option<T>,
+    resumed_at: Option<Instant>,
     end: LeaderEnd,
 }
 
@@ -34,12 +34,12 @@ pub(super) enum LeaderEnd {
     Unknown,
     Transferred,
     Died,
-    /// It has not ended.
+    /// The leadership has not ended: the leader only had no majority for a while.
     Interrupted,
 }
 
-/// `condition`: the last one that the node of the previous leader has reported.
-fn reason(end: LeaderEnd, condition: Condition) -> ElectionReason {
+/// The reason for an election. `condition` is the last one that the node of the previous leader has reported.
+fn election_reason(end: LeaderEnd, condition: Condition) -> ElectionReason {
     match end {
         LeaderEnd::Died => ElectionReason::ProcessDied,
         LeaderEnd::Interrupted => ElectionReason::MajorityLost,
@@ -53,13 +53,13 @@ fn reason(end: LeaderEnd, condition: Condition) -> ElectionReason {
 }
 
 impl Partition {
-    fn last_leader(&self) -> MutexGuard<'_, Option<Leader<Instant>>> {
+    fn last_leader(&self) -> MutexGuard<'_, Option<Leader>> {
         self.core.last_leader.lock().expect("bookkeeping does not panic")
     }
 
     /// Records why the leader of a term ends.
     pub(super) fn note_leader_end(&self, term: Term, end: LeaderEnd) {
-        // It may hand over at once after an outage.
+        // A leader may hand over right after an outage, so record the outage first.
         self.observe_own_leadership();
         if let Some(last) = self.last_leader().as_mut().filter(|last| last.term == term) {
             last.end = end;
@@ -81,10 +81,11 @@ impl Partition {
     /// Records that this replica works as leader, if it does. Call it several times a second.
     pub(super) fn observe_own_leadership(&self) {
         let Ok(leader) = self.core.raft.as_leader() else { return };
-        let Some((index, began)) = self.core.log.clock().term_start(leader.term()) else { return };
+        let Some(first) = self.core.log.clock().term_start(leader.term()) else { return };
+
         let me = self.core.host.node;
-        if self.note_leader_active(me, leader.term(), began) && index > FIRST_LEADER_INDEX {
-            self.record_change(me, leader.term(), None, began);
+        if self.note_leader_active(me, leader.term(), first.at) && first.id.index > FIRST_LEADER_INDEX {
+            self.record_change(me, leader.term(), None, first.at);
         }
         if let Some(acked) = leader.last_quorum_acked() {
             self.note_leader_active(me, leader.term(), acked);
@@ -100,6 +101,7 @@ impl Partition {
         {
             last.active_at = last.active_at.max(heard);
         }
+
         let previous = match &mut *known {
             Some(last) if last.term > term => return false,
             Some(last) if last.term == term && node == self.core.host.node => {
@@ -114,21 +116,23 @@ impl Partition {
             Some(last) if last.term == term => {
                 let was_silent = at - last.active_at > timing.election_max;
                 if !was_silent || at - *last.resumed_at.get_or_insert(at) > timing.heartbeat {
-                    (last.active_at, last.resumed_at) = (last.active_at.max(at), None);
+                    last.active_at = last.active_at.max(at);
+                    last.resumed_at = None;
                 }
                 return false;
             }
             last => last.replace(Leader { node, term, active_at: at, resumed_at: None, end: LeaderEnd::Unknown }),
         };
         drop(known);
+
         if previous.is_some() {
             self.record_change(node, term, previous, at);
         }
         previous.is_none()
     }
 
-    fn record_change(&self, leader: NodeId, term: Term, previous: Option<Leader<Instant>>, at: Instant) {
-        let (me, vitals) = (self.core.host.node, &self.core.host.vitals);
+    fn record_change(&self, leader: NodeId, term: Term, previous: Option<Leader>, at: Instant) {
+        let vitals = &self.core.host.vitals;
         let change = LeaderChange {
             time: vitals.wall(),
             partition: self.name(),
@@ -136,10 +140,13 @@ impl Partition {
             leader,
             previous: previous.map(|previous| previous.node),
             reason: previous.map_or(ElectionReason::Start, |previous| {
-                reason(previous.end, vitals.condition_of(previous.node).unwrap_or_else(|| vitals.own_condition()))
+                election_reason(
+                    previous.end,
+                    vitals.condition_of(previous.node).unwrap_or_else(|| vitals.own_condition()),
+                )
             }),
             leaderless: previous.map(|previous| at - previous.active_at),
         };
-        vitals.telemetry.record_leader_change(change, leader == me);
+        vitals.telemetry.record_leader_change(change, leader == self.core.host.node);
     }
 }

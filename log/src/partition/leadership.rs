@@ -19,19 +19,45 @@ use std::{
 
 /// Not a node. A transfer to it only ends the lease of the old leader.
 const NO_NODE: NodeId = NodeId::MAX;
-/// Entries are stalled after this many times the time after which a disk is stuck. A slow disk takes less, and by then keepalives have
-/// replaced the connections that deliver nothing.
+/// Entries count as stalled after this multiple of the time after which a disk is stuck. A slow disk takes less, and by then keepalives
+/// have replaced the connections that deliver nothing.
 const STALL_FACTOR: u32 = 3;
 /// A transfer has failed after this many leases: one for the old lease, and one for each of two elections.
 const TRANSFER_LEASES: u32 = 3;
-/// A leader without answers goes on with its heartbeats for this many leases. That is longer than its followers wait for it, so one that
-/// was only paused or is far away keeps them.
+/// A leader without answers goes on with its heartbeats for this many leases. That is longer than its followers wait for it, so a
+/// leader that was only paused or is far away keeps its followers.
 const TRYING_LEASES: u32 = 3;
 /// The time after which a leader gives up doubles at most this often.
 const MAX_DOUBLINGS: u64 = 6;
 
-/// The followers that lack entries: the last index that each is known to have, and since when that has not changed.
-type Lagging = BTreeMap<NodeId, (Option<u64>, Instant)>;
+/// The followers that lack entries.
+type Lagging = BTreeMap<NodeId, Lag>;
+
+/// The progress of a follower that lacks entries.
+#[derive(Clone, Copy)]
+struct Lag {
+    /// The last index that the follower is known to have.
+    matched: Option<u64>,
+    /// Since when `matched` has not changed.
+    since: Instant,
+}
+
+impl Lag {
+    /// The lag of a follower that has `matched` now, given its lag at the previous observation.
+    fn observe(before: Option<&Lag>, matched: Option<u64>) -> Lag {
+        match before {
+            Some(lag) if lag.matched == matched => *lag,
+            _ => Lag { matched, since: Instant::now() },
+        }
+    }
+}
+
+/// Since when no majority has answered the leader of a term.
+#[derive(Clone, Copy)]
+pub(super) struct Unanswered {
+    pub term: Term,
+    pub since: Instant,
+}
 
 /// When a replica asks for votes.
 struct Elections {
@@ -56,7 +82,7 @@ pub(super) struct Leadership {
     /// The last leader that has announced a transfer, and when it first did.
     transfer: Mutex<Option<(Vote, Instant)>>,
     /// The last term in which this replica led without an answer from a majority, and when that was first noticed.
-    unanswered: Mutex<Option<(Term, Instant)>>,
+    unanswered: Mutex<Option<Unanswered>>,
     /// Empty while this replica does not lead.
     lagging: Mutex<Lagging>,
     /// At the leader: since when no majority has taken entries, although some wait.
@@ -68,8 +94,8 @@ impl Leadership {
     fn unanswered_since(&self, term: Term) -> Instant {
         let mut unanswered = lock(&self.unanswered);
         match *unanswered {
-            Some((of, at)) if of == term => at,
-            _ => unanswered.insert((term, Instant::now())).1,
+            Some(known) if known.term == term => known.since,
+            _ => unanswered.insert(Unanswered { term, since: Instant::now() }).since,
         }
     }
 }
@@ -84,20 +110,22 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no panic while it is locked")
 }
 
-/// Since when no majority of the voters has taken entries. `lagging`: the same for each follower that lacks some,
-/// whether it votes or not.
+/// Since when no majority of the voters has taken entries. `lagging` has, for each follower that lacks entries, since when it has taken
+/// none. It may include learners.
 fn stalled_since<T: Ord + Copy>(lagging: &BTreeMap<NodeId, T>, voters: &VoterSets) -> Option<T> {
-    let of = |set: &Vec<NodeId>| {
-        let mut lagging: Vec<T> = set.iter().filter_map(|node| lagging.get(node).copied()).collect();
-        lagging.sort_unstable();
-        // A majority does without this many voters.
-        lagging.into_iter().nth((set.len() - 1) / 2)
-    };
-    voters.sets().iter().filter_map(of).min()
+    voters.sets().iter().filter_map(|set| set_stalled_since(lagging, set)).min()
 }
 
-/// After which time without progress a leader gives up. Doubles with each term in which nothing was committed, because the leaders of these
-/// terms were no better.
+/// As [`stalled_since`], for one set of voters.
+fn set_stalled_since<T: Ord + Copy>(lagging: &BTreeMap<NodeId, T>, set: &[NodeId]) -> Option<T> {
+    let mut times: Vec<T> = set.iter().filter_map(|node| lagging.get(node).copied()).collect();
+    times.sort_unstable();
+    // A majority does without this many voters.
+    times.into_iter().nth((set.len() - 1) / 2)
+}
+
+/// The time without progress after which a leader gives up. Doubles with each term in which nothing was committed, because the leaders
+/// of these terms were no better.
 fn time_limit(limit: Duration, terms_without_commit: u64) -> Duration {
     limit * 2_u32.pow(terms_without_commit.min(MAX_DOUBLINGS) as u32)
 }
@@ -123,12 +151,13 @@ impl Partition {
             // The new vote is still being written.
             return Vote { term: metrics.current_term, node: NO_NODE, committed: false };
         }
+
         // After a restart a former leader does not lead, although its vote on disk still says so.
-        let led_once = durable.node == self.core.host.node && metrics.state != ServerState::Leader;
-        Vote { committed: durable.committed && !led_once, ..durable }
+        let is_former_leader = durable.node == self.core.host.node && metrics.state != ServerState::Leader;
+        Vote { committed: durable.committed && !is_former_leader, ..durable }
     }
 
-    /// The last entry of its log, whether synced or not.
+    /// The last entry of this replica's log, whether synced or not.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.core.log.wal().last()
     }
@@ -182,7 +211,7 @@ impl Partition {
         self.change_elections(|elections| elections.is_enabled = enabled);
     }
 
-    /// Starts or stops openraft's election timer. It also ends a transfer of leadership that has failed.
+    /// Starts or stops openraft's election timer. The timer also ends a transfer of leadership that has failed.
     pub(crate) fn set_election_timer_running(&self, running: bool) {
         self.change_elections(|elections| elections.is_timer_running = running);
     }
@@ -225,18 +254,20 @@ impl Partition {
     /// Notes who votes and, at the leader, which followers take entries. Call it several times a second.
     pub(crate) fn observe_replication(&self) {
         self.observe_own_leadership();
-        let (core, leadership) = (&self.core, self.leadership());
+        let core = &self.core;
+        let leadership = self.leadership();
         core.voters.update(core.metrics.borrow_watched().membership_config.get_joint_config());
+
         let mut lagging = lock(&leadership.lagging);
         *lagging = core.lagging_followers(&lagging);
-        let since = lagging.iter().map(|(node, (_, since))| (*node, *since)).collect();
+        let since = lagging.iter().map(|(node, lag)| (*node, lag.since)).collect();
         *lock(&leadership.stalled) = stalled_since(&since, &core.voters.get());
     }
 
     /// At the leader: whether a follower has all entries, or got some lately.
     pub(crate) fn takes_entries(&self, follower: NodeId) -> bool {
         let limit = self.core.stall_limit();
-        lock(&self.leadership().lagging).get(&follower).is_none_or(|(_, since)| since.elapsed() <= limit)
+        lock(&self.leadership().lagging).get(&follower).is_none_or(|lag| lag.since.elapsed() <= limit)
     }
 
     /// Whether this leader should let another replica try, because no majority takes its entries (R68).
@@ -272,12 +303,13 @@ impl Partition {
         self.leader_message_at().max(quiet).map(|heard| heard.elapsed())
     }
 
-    /// Whether the leader is only slow, so that this replica neither asks for votes nor grants a pre-vote. It may be that leader.
+    /// Whether the leader is only slow, so that this replica neither asks for votes nor grants a pre-vote. This replica may be
+    /// that leader.
     pub(crate) fn has_slow_leader(&self) -> bool {
         let host = &self.core.host;
         let vote = self.vote();
         let (patience, silence) = match vote.node == host.node {
-            true => (host.peers.router().least_patience(), self.core.unanswered_for().map(|(_, time)| time)),
+            true => (host.peers.router().least_patience(), self.core.unanswered().map(|leader| leader.since.elapsed())),
             false => (host.peers.router().patience(vote.node), self.since_leader_heard()),
         };
 
@@ -302,6 +334,7 @@ impl Partition {
         *lock(&self.leadership().revoked_lease) = Some(dead);
         self.wake();
         self.note_leader_end(dead.term, LeaderEnd::Died);
+
         let to_nobody = TransferLeaderRequest::new(raft::to_vote(dead), NO_NODE, None);
         if let Err(error) = self.core.raft.handle_transfer_leader(to_nobody).await {
             tracing::debug!(partition = %self.name(), %error, "lease not revoked: the Raft group has stopped");
@@ -313,6 +346,7 @@ impl Partition {
         if !lock(&self.leadership().elections).is_enabled || !self.may_be_elected(self.last()) {
             return;
         }
+
         self.wake();
         if let Err(error) = self.core.raft.trigger().elect(true).await {
             tracing::debug!(partition = %self.name(), %error, "no election: the Raft group has stopped");
@@ -326,12 +360,12 @@ impl Partition {
 }
 
 impl Core {
-    /// The term in which this replica leads, and for how long no majority has answered it. `None` also for the only voter.
-    pub(super) fn unanswered_for(&self) -> Option<(Term, Duration)> {
+    /// The term in which this replica leads, and since when no majority has answered it. `None`: it does not lead, or is the only voter.
+    pub(super) fn unanswered(&self) -> Option<Unanswered> {
         let leader = self.raft.as_leader().ok().filter(|_| !self.voters.has_only(self.host.node))?;
         let term = leader.term();
         let answered = leader.last_quorum_acked().max(self.quiet_heard_at(term));
-        Some((term, answered.unwrap_or_else(|| self.leadership.unanswered_since(term)).elapsed()))
+        Some(Unanswered { term, since: answered.unwrap_or_else(|| self.leadership.unanswered_since(term)) })
     }
 
     /// How long this replica waits for the answers of a majority.
@@ -340,7 +374,8 @@ impl Core {
     }
 
     pub(super) fn withholds_heartbeats(&self) -> bool {
-        let Some((_, time)) = self.unanswered_for() else { return false };
+        let Some(unanswered) = self.unanswered() else { return false };
+        let time = unanswered.since.elapsed();
         is_probe_pause(time.saturating_sub(self.host.peers.router().least_patience()), self.host.timing.election_max)
     }
 
@@ -350,15 +385,12 @@ impl Core {
         if self.raft.as_leader().map_or(true, |leader| self.is_cut_off(leader.term())) {
             return BTreeMap::new();
         }
+
         let metrics = self.metrics.borrow_watched();
         let followers = metrics.replication.iter().flatten().filter(|(node, _)| **node != self.host.node);
         let matched = followers.map(|(node, id)| (*node, id.as_ref().map(|id| id.index())));
         let behind = matched.filter(|(_, matched)| *matched < metrics.last_log_index);
-        let since = |node: NodeId, matched: Option<u64>| match before.get(&node) {
-            Some((index, since)) if *index == matched => *since,
-            _ => Instant::now(),
-        };
-        behind.map(|(node, matched)| (node, (matched, since(node, matched)))).collect()
+        behind.map(|(node, matched)| (node, Lag::observe(before.get(&node), matched))).collect()
     }
 
     fn stall_limit(&self) -> Duration {

@@ -10,7 +10,7 @@ use crate::{
     producer::digest_of,
     view::{
         ViewReader, states,
-        topics::{self, EntryPosition},
+        topics::{self, EntryPosition, KeyBatch},
     },
     world::StoreError,
 };
@@ -31,9 +31,11 @@ impl Partition {
         let core = &self.core;
         core.await_consistency(consistency).await?;
         let end = core.applied.end();
+
         let before = self.query_view(topics::NAME, end, move |reader| topics::position_before(reader, time)).await?;
         let found = before.map(|EntryPosition { index, base }| LogPosition { index, offset: base });
         let mut from = found.unwrap_or(LogPosition { index: 0, offset: 0 });
+
         loop {
             from = core.applied.seek(core.applied.start()).filter(|start| start.index > from.index).unwrap_or(from);
             match core.first_offset_at(time, from, end) {
@@ -78,39 +80,48 @@ impl Partition {
                 core.topic
             )));
         }
+
         core.await_consistency(consistency).await?;
         let end = core.applied.end();
         if offset > end {
             return Err(LogError::OffsetOutOfRange { partition: self.name(), offset, end });
         }
+
         let digest = digest_of(key);
         let start = core.applied.start().min(end);
         let mut page = KeyPage { records: Vec::new(), next: offset.max(start), start, end };
-        let (mut bytes, mut read) = (0, 0);
+        let mut page_bytes = 0;
+        let mut read_bytes = 0;
+
         while page.next < end {
             let from = page.next;
             let find = move |reader: &ViewReader<'_>| topics::batches_of_key(reader, &digest, from, end, KEY_BATCHES);
-            let places = self.query_view(topics::NAME, end, find).await?;
-            let more = places.len() == KEY_BATCHES;
-            for (last, place) in places {
-                let batch = core.batch_at(place)?;
-                read += batch.iter().map(Record::size).sum::<u64>();
+            let batches = self.query_view(topics::NAME, end, find).await?;
+            let has_more = batches.len() == KEY_BATCHES;
+
+            for KeyBatch { last, position } in batches {
+                let batch = core.batch_at(position)?;
+                read_bytes += batch.iter().map(Record::size).sum::<u64>();
                 for record in
                     batch.into_iter().filter(|found| found.offset >= from && found.key.as_deref() == Some(key))
                 {
-                    if !page.records.is_empty() && (bytes >= max_bytes || page.records.len() >= max_records as usize) {
+                    if !page.records.is_empty()
+                        && (page_bytes >= max_bytes || page.records.len() >= max_records as usize)
+                    {
                         return Ok(page);
                     }
-                    bytes += record.size() + RECORD_OVERHEAD;
+                    page_bytes += record.size() + RECORD_OVERHEAD;
                     page.next = record.offset + 1;
                     page.records.push(record);
                 }
+
                 page.next = last + 1;
-                if !page.records.is_empty() && read >= PAGE_READS {
+                if !page.records.is_empty() && read_bytes >= PAGE_READS {
                     return Ok(page);
                 }
             }
-            if !more {
+
+            if !has_more {
                 page.next = end;
             }
         }
@@ -129,14 +140,8 @@ impl Partition {
         consistency: Consistency,
     ) -> Result<BoxStream<'static, Result<Vec<Record>, LogError>>, LogError> {
         let begin = self.offset_at(time, consistency).await?;
-        let late = move |page: Result<Vec<Record>, LogError>| {
-            let page = page.map(|mut records| {
-                records.retain(|record| record.time >= time);
-                records
-            });
-            ready(Some(page).filter(|page| page.as_ref().map_or(true, |records| !records.is_empty())))
-        };
-        Ok(self.subscribe(begin.offset, max_bytes).filter_map(late).boxed())
+        let pages = self.subscribe(begin.offset, max_bytes);
+        Ok(pages.filter_map(move |page| ready(drop_records_before(time, page).transpose())).boxed())
     }
 
     /// Keys of the state of this partition's machine that have the index key `place`, in order. Returns `limit` keys at most, after the key
@@ -181,16 +186,23 @@ impl Partition {
     }
 }
 
+/// Drops the records of a page whose log time is before `time`. `None`: no record is left.
+fn drop_records_before(time: Timestamp, page: Result<Vec<Record>, LogError>) -> Result<Option<Vec<Record>>, LogError> {
+    let mut records = page?;
+    records.retain(|record| record.time >= time);
+    Ok(Some(records).filter(|records| !records.is_empty()))
+}
+
 impl Core {
     /// The offset of the first record below `end` with this log time or a later one, else `end`. Reads the headers of the batches from
     /// `from` on; all batches before that must be earlier.
     fn first_offset_at(&self, time: Timestamp, from: LogPosition, end: Offset) -> Result<Offset, LogError> {
         let mut at = from;
         while at.offset < end {
-            for placed in self.read_entries(at, READ_CHUNK)? {
-                at = placed.end();
-                if placed.added > 0 && placed.batch.is_some_and(|batch| batch.time() >= time) {
-                    return Ok(placed.base.min(end));
+            for entry in self.read_entries(at, READ_CHUNK)? {
+                at = entry.end();
+                if entry.added > 0 && entry.batch.is_some_and(|batch| batch.time() >= time) {
+                    return Ok(entry.base.min(end));
                 }
                 if at.offset >= end {
                     break;
@@ -201,11 +213,12 @@ impl Core {
     }
 
     /// The records of a batch that the view found. The view fits the log, so a batch without records there means damage.
-    fn batch_at(&self, place: EntryPosition) -> Result<Vec<Record>, LogError> {
-        let at = LogPosition { index: place.index, offset: place.base };
-        let entry = self.read_range(at, place.index + 1, READ_CHUNK)?;
-        let batch = entry.into_iter().next().filter(|placed| placed.added > 0).and_then(|placed| placed.batch);
-        let batch = batch.ok_or_else(|| self.damaged(format!("entry {} has no records", place.index)))?;
-        batch.decode(place.base).map_err(|error| self.damaged(error.to_string()))
+    fn batch_at(&self, position: EntryPosition) -> Result<Vec<Record>, LogError> {
+        let EntryPosition { index, base } = position;
+        let entries = self.read_range(LogPosition { index, offset: base }, index + 1, READ_CHUNK)?;
+
+        let batch = entries.into_iter().next().filter(|entry| entry.added > 0).and_then(|entry| entry.batch);
+        let batch = batch.ok_or_else(|| self.damaged(format!("entry {index} has no records")))?;
+        batch.decode(base).map_err(|error| self.damaged(error.to_string()))
     }
 }

@@ -83,7 +83,7 @@ pub trait Machine: Send {
         false
     }
 
-    /// Takes the builds of its service: before any other call, and after each change of the cluster map.
+    /// Tells the machine the builds of its service. Called before any other method, and after each change of the cluster map.
     fn set_deployment(&mut self, _deployment: &Deployment) {}
 
     /// Whether some node could not install a state of this machine. Then purges wait, because a base may be sent to any node.

@@ -50,14 +50,16 @@ impl Partition {
     /// at once and each further one a second later, so the group starts even if the first one is down, and rarely has
     /// more than one candidate.
     ///
-    /// All must pass the same founders: each may write the first entry by itself, and it must be the same one.
+    /// All founders must pass the same list: each may write the first entry by itself, and that entry must be the same everywhere.
     pub(crate) async fn initialize(&self, founders: &[NodeId]) {
         const HEAD_START: Duration = Duration::from_secs(1);
         let rank = founders.iter().position(|node| *node == self.core.host.node).unwrap_or(0);
         world::sleep(HEAD_START * rank as u32).await;
+
         if !self.may_be_elected(None) || self.core.raft.is_initialized().await.unwrap_or(true) {
             return;
         }
+
         let members: BTreeMap<NodeId, EmptyNode> = founders.iter().map(|node| (*node, EmptyNode::default())).collect();
         if let Err(error) = self.core.raft.initialize(members).await {
             tracing::debug!(partition = %self.name(), %error, "cannot initialize the Raft group");
@@ -158,8 +160,8 @@ impl Partition {
         Some((matched.collect(), metrics.last_log_index.unwrap_or(0)))
     }
 
-    /// At the leader: the members that have answered a heartbeat lately. Open connections say less, because a suspended
-    /// process keeps them.
+    /// At the leader: the members that have answered a heartbeat lately. An open connection proves less, because a suspended
+    /// process keeps its connections.
     pub(crate) fn answering(&self) -> BTreeSet<NodeId> {
         let host = &self.core.host;
         let quiet = host.quiet.contact(self.id(), |contact| contact.is_leader.then(|| contact.peers.clone()));

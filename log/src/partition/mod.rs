@@ -6,7 +6,7 @@
 //!    encodes              assigns the log time, pipelines               └──▶ readers, subscribers
 //! ```
 //!
-//! On a restart, a replica loads its newest `checkpoint`, applies the committed entries behind it and joins its Raft group.
+//! On a restart, a replica loads its newest `checkpoint`, applies the committed entries after it and joins its Raft group.
 //!
 //! The leader does not assign offsets. Every replica computes the same ones from the batches in the log (`AppliedState`). Readers see only
 //! records below the *applied offset*, so uncommitted records are never visible.
@@ -66,7 +66,7 @@ use crate::{
     timing::Timing,
     view::{ViewSet, ViewSource},
     vitals::{Budget, QuietGroups, Vitals, Voters},
-    wal::Wal,
+    wal::{PartitionLog, Wal},
     world::{Env, Instant},
 };
 use futures::FutureExt as _;
@@ -139,7 +139,7 @@ impl fmt::Debug for Partition {
 }
 
 impl Partition {
-    /// Recovers this node's replica from its checkpoint and the log behind it, and starts its Raft group. The partition
+    /// Recovers this node's replica from its checkpoint and the log after it, and starts its Raft group. The partition
     /// may have been closed on this node before, even by the same process.
     ///
     /// # Errors
@@ -156,34 +156,23 @@ impl Partition {
     ) -> Result<Self, Halt> {
         let applied = Arc::new(AppliedState::new(options, machine));
         let wal = host.wal.partition(id);
-        let checkpoints = host.checkpoints.checkpoints();
         let name = format!("{topic}/{}", id.partition());
-        if wal.last() != wal.last_durable() {
-            // openraft assumes that everything it finds is synced. After a restart it is, but not if the partition was
-            // closed a moment ago.
-            wal.flushed().await.map_err(|error| unreadable(&name, &error))?;
-        }
-        let restored = checkpoints.restore(&wal, &applied).map_err(|error| error.into_halt(&name))?;
-        if lacks_service {
-            // They would lack the state of the service, and could become the base.
-            applied.stop_checkpoints();
-        } else {
-            host.checkpoints.watch(applied.clone(), wal.clone());
-        }
+        let restored = restore_checkpoint(&host, &wal, &applied, &name, lacks_service).await?;
+
         let log = LogStore::new(wal, CommitClock::new(host.node, host.vitals.telemetry.clone()));
-        let machine = StateMachine::new(applied.clone(), log.clone(), checkpoints.clone());
+        let machine = StateMachine::new(applied.clone(), log.clone(), host.checkpoints.checkpoints().clone());
         let replayed = machine.catch_up().await.map_err(|error| unreadable(&name, &error))?;
         let voters = machine.check_tail().await.map_err(|error| unreadable(&name, &error))?;
+
         let voters = Arc::new(Voters::new(voters));
         let stream_floor = Arc::<StreamFloor>::default();
         let network = Network::new(id, voters.clone(), stream_floor.clone(), &host);
         let raft = Raft::new(host.node, host.raft_config.clone(), network, log.clone(), machine).await;
         // `check_tail` has just read the same entries without an error, so an error of openraft means that they contradict each other.
         let raft = raft.map_err(|fatal| Halt::Corrupt(format!("{name} cannot start: {fatal}")))?;
+
         let (appends, queues) = AppendQueue::new(host.limits.in_flight_bytes, host.in_flight.clone());
-        let leadership = leadership::Leadership::default();
         let metrics = raft.metrics();
-        let newest_writer = tokio::sync::Mutex::default();
         let core = Arc::new(Core {
             id,
             topic,
@@ -195,9 +184,9 @@ impl Partition {
             log,
             applied,
             appends,
-            leadership,
+            leadership: leadership::Leadership::default(),
             last_leader: Mutex::default(),
-            newest_writer,
+            newest_writer: tokio::sync::Mutex::default(),
             receiving: tokio::sync::Mutex::default(),
             backup: tokio::sync::Mutex::default(),
             retention: Mutex::default(),
@@ -206,6 +195,7 @@ impl Partition {
             replayed,
             restored,
         });
+
         append::start(&core, queues);
         core.host.views.attach(&core.source());
         Ok(Partition { core })
@@ -222,7 +212,7 @@ impl Partition {
 
     /// The partition's log in the WAL, for checks.
     #[cfg(feature = "testing")]
-    pub(crate) fn wal(&self) -> &crate::wal::PartitionLog {
+    pub(crate) fn wal(&self) -> &PartitionLog {
         self.core.log.wal()
     }
 
@@ -275,7 +265,7 @@ impl Partition {
     pub fn info(&self) -> PartitionInfo {
         let core = &self.core;
         let has_ended = core.end_reason().is_some();
-        let (start, end) = core.bounds();
+        let bounds = core.bounds();
         let metrics = core.metrics.borrow_watched();
         let role = match (has_ended, metrics.state) {
             (true, _) | (_, ServerState::Shutdown) => Role::Halted,
@@ -284,6 +274,7 @@ impl Partition {
             (_, ServerState::Candidate) => Role::Candidate,
             (_, ServerState::Learner) => Role::Learner,
         };
+
         PartitionInfo {
             topic: core.topic.clone(),
             partition: core.id.partition(),
@@ -292,11 +283,35 @@ impl Partition {
             leader: metrics.current_leader.filter(|_| !has_ended),
             term: metrics.current_term,
             replicas: self.order().to_vec(),
-            start,
-            end,
+            start: bounds.start,
+            end: bounds.end,
             role,
         }
     }
+}
+
+/// Installs the newest checkpoint of a partition in `applied`, and schedules further ones. Returns the last entry of that checkpoint.
+async fn restore_checkpoint(
+    host: &NodeContext,
+    wal: &PartitionLog,
+    applied: &Arc<AppliedState>,
+    name: &str,
+    lacks_service: bool,
+) -> Result<Option<LogId>, Halt> {
+    if wal.last() != wal.last_durable() {
+        // openraft assumes that everything it finds is synced. After a restart it is, but not if the partition was
+        // closed a moment ago.
+        wal.flushed().await.map_err(|error| unreadable(name, &error))?;
+    }
+    let restored = host.checkpoints.checkpoints().restore(wal, applied).map_err(|error| error.into_halt(name))?;
+
+    if lacks_service {
+        // New checkpoints would lack the state of the service, and could become the base.
+        applied.stop_checkpoints();
+    } else {
+        host.checkpoints.watch(applied.clone(), wal.clone());
+    }
+    Ok(restored)
 }
 
 /// The halt reason for a partition whose files cannot be read when it opens.
@@ -319,6 +334,7 @@ impl Core {
         if let Err(error) = &metrics.borrow_and_update().running_state {
             return Some(error.to_string());
         }
+
         // A panic leaves the metrics as they were, and closes their channel.
         let is_closed = matches!(metrics.changed().now_or_never(), Some(Err(_)));
         is_closed.then(|| "its Raft task has panicked".to_owned())
@@ -327,7 +343,7 @@ impl Core {
     /// Refuses a request if the Raft group has ended.
     fn check_running(&self) -> Result<(), LogError> {
         let Some(why) = self.end_reason() else { return Ok(()) };
-        // Its quiet heartbeats must end, so that the followers elect another leader.
+        // The quiet heartbeats of this replica must end, so that the followers elect another leader.
         self.wake();
         Err(LogError::Stopped(format!("{} on node {}: {why}", self.name(), self.host.node)))
     }

@@ -34,12 +34,12 @@ fn follower_timeout(timing: &Timing, rank: u32) -> Duration {
 }
 
 impl Partition {
-    /// Whether openraft rests at this replica.
+    /// Whether this replica is quiet, so that openraft does nothing for it.
     pub(crate) fn is_quiet(&self) -> bool {
         self.core.host.quiet.quiet_at(self.id()).is_some()
     }
 
-    /// Ends the quiet of this replica, or delays it.
+    /// Wakes this replica if it is quiet. Otherwise postpones the time at which it may become quiet.
     pub(crate) fn wake(&self) {
         self.core.wake();
     }
@@ -47,10 +47,11 @@ impl Partition {
     /// Makes this leader quiet, if it has been idle and has nothing to send.
     pub(crate) fn quiesce_leader(&self) {
         let host = &self.core.host;
-        // Its heartbeats show which members are there, and how current their maps are.
+        // The heartbeats of the cluster map show which members are there, and how current their maps are.
         if self.id() == PartitionId::CLUSTER {
             return;
         }
+
         let Some(last) = self.last().filter(|last| self.is_settled(host.node, *last)) else { return };
         let Some(peers) = self.complete_followers(last) else { return };
         let contact = Contact { last, is_leader: true, peers, timeout: host.timing.election_max };
@@ -60,12 +61,13 @@ impl Partition {
     /// Makes this follower quiet, if it has applied the leader's last entry. Returns whether it is quiet.
     pub(crate) fn quiesce_follower(&self, leader: NodeId, last: LogId) -> bool {
         let host = &self.core.host;
-        // Without openraft's lease, it may be asking for votes.
+        // Without openraft's lease, this follower may be asking for votes.
         let lease = host.timing.election_max + host.peers.router().patience(leader);
         let has_lease = self.leader_message_at().is_some_and(|at| at.elapsed() < lease);
         if !has_lease || !self.is_settled(leader, last) {
             return false;
         }
+
         let timeout = follower_timeout(&host.timing, self.rank(Some(leader)));
         self.quiesce(
             Contact { last, is_leader: false, peers: smallvec![(leader, Instant::now())], timeout },
@@ -76,7 +78,7 @@ impl Partition {
     fn quiesce(&self, contact: Contact<Instant>, idle: Duration) -> bool {
         let is_quiet = self.core.host.quiet.quiesce(self.id(), contact, idle, Instant::now());
         if is_quiet {
-            // The tasks that do this skip it from now on.
+            // From now on, the tasks that make these two calls skip this replica.
             self.observe_replication();
             self.set_election_timer_running(false);
         }
@@ -91,7 +93,7 @@ impl Partition {
         }
     }
 
-    /// Whether this replica runs with that leader, and has applied its log, which ends with that entry of the leader's term.
+    /// Whether this replica runs, has `leader` as its leader, and has applied its whole log, which ends with `last` in the leader's term.
     fn is_settled(&self, leader: NodeId, last: LogId) -> bool {
         self.core.applied.next_index().checked_sub(1) == Some(last.index)
             && self.last() == Some(last)
@@ -108,6 +110,7 @@ impl Partition {
         if !voters.contains(&host.node) || metrics.membership_config.nodes().count() != voters.len() {
             return None;
         }
+
         let answer = |node: &NodeId| {
             let matched = metrics.replication.as_ref()?.get(node)?.as_ref()?.index();
             let at = **metrics.heartbeat.as_ref()?.get(node)?.as_ref()?;
@@ -154,13 +157,15 @@ impl Core {
         answered.is_some_and(|at| at.elapsed() < self.host.timing.election_max * 7 / 8)
     }
 
-    /// Also returns when there is no hope for a lease in this term. The write is then refused.
+    /// Waits for the lease. Also returns when this term can get no lease any more; the write is then refused.
     async fn await_lease(&self, term: Term) {
         let mut changes = self.metrics.clone();
         let leads = || self.raft.as_leader().is_ok_and(|leader| leader.term() == term) && !self.is_cut_off(term);
+
         if leads() {
             self.raft.trigger().heartbeat().await.ok();
         }
+
         while leads() && !self.has_lease() {
             // Quiet heartbeats would never renew the lease.
             self.wake();

@@ -35,8 +35,8 @@ impl Partition {
     /// most. The result is empty if there is no record at `offset` yet.
     ///
     /// # Errors
-    /// [`LogError::OffsetOutOfRange`] if `offset` is past the end; [`LogError::Trimmed`] if it is before the start; [`LogError::Unavailable`] or [`LogError::NotLeader`] if the consistency
-    /// cannot be ensured in time.
+    /// [`LogError::OffsetOutOfRange`] if `offset` is past the end; [`LogError::Trimmed`] if it is before the start;
+    /// [`LogError::Unavailable`] or [`LogError::NotLeader`] if the consistency cannot be ensured in time.
     pub async fn read(
         &self,
         offset: Offset,
@@ -49,6 +49,7 @@ impl Partition {
         if offset > end {
             return Err(LogError::OffsetOutOfRange { partition: self.name(), offset, end });
         }
+
         let page = Page::new(offset, max_bytes, max_records as usize);
         let records = self.core.read_applied(page, None, end).await?.records;
         Ok(ReadResult { records, start: self.core.applied.start().min(offset), end })
@@ -57,8 +58,7 @@ impl Partition {
     /// The offsets that can be read: from the first one that is still stored, up to the end.
     pub async fn offsets(&self, consistency: Consistency) -> Result<Range<Offset>, LogError> {
         self.core.await_consistency(consistency).await?;
-        let (start, end) = self.core.bounds();
-        Ok(start..end)
+        Ok(self.core.bounds())
     }
 
     /// Tells a follower how far it must have applied the log before it may serve a linearizable read.
@@ -105,6 +105,7 @@ impl Page {
         if base + added <= self.offset.max(base) {
             return Ok(());
         }
+
         for record in batch.decode(base)? {
             if record.offset < self.offset {
                 continue;
@@ -126,7 +127,7 @@ pub(super) struct AppliedEntry {
     pub batch: Option<Batch>,
     pub base: Offset,
     pub added: u64,
-    /// Its batch was rejected, for more than its header shows.
+    /// The batch was rejected, for a reason that its header does not show.
     is_rejected: bool,
 }
 
@@ -135,7 +136,7 @@ impl AppliedEntry {
         AppliedEntry { id, base, added: batch.records().into(), batch: Some(batch), is_rejected: false }
     }
 
-    /// The entry as an archive has it. `None`: no archive would.
+    /// The entry as an archive stores it. `None`: archives leave such entries out.
     pub(super) fn into_archived(self) -> Option<ArchivedEntry> {
         let is_needed = |batch: &Batch| self.added > 0 || batch.command_header().is_some() && !self.is_rejected;
         Some(ArchivedEntry { id: self.id, base: self.base, batch: self.batch.filter(is_needed)? })
@@ -162,6 +163,7 @@ impl Core {
             Consistency::Session(seen) => format!("this replica did not reach offset {seen}"),
             Consistency::Linearizable => String::from("no majority confirmed the read"),
         };
+
         let settled = async {
             if let Consistency::Session(seen) = consistency {
                 return self.await_applied(|applied| applied.end() >= seen).await;
@@ -169,6 +171,7 @@ impl Core {
             let target = self.read_index_in_time().await?;
             self.await_applied(|applied| applied.next_index() > target.index).await
         };
+
         let settled = world::timeout(timeout, settled).await;
         settled.unwrap_or_else(|_| Err(LogError::Unavailable(format!("{}: {why} within {timeout:?}", self.name()))))
     }
@@ -182,8 +185,8 @@ impl Core {
         }
     }
 
-    /// Calls [`Core::read_index`] again while there is no leader, or the leader or the route to it changes, for the length of an election
-    /// from the first failure on. A leader that no majority answers has waited for that long already.
+    /// Calls [`Core::read_index`] again while there is no leader, or the leader or the route to it changes. Gives up after the
+    /// length of an election, counted from the first failure. A leader that no majority answers has waited for that long already.
     async fn read_index_in_time(&self) -> Result<LogId, LogError> {
         let mut failed_at = None;
         loop {
@@ -207,9 +210,11 @@ impl Core {
             Err(ReadIndexError::Failed(why)) => return Err(LogError::Unavailable(why)),
             Err(ReadIndexError::NotLeader(leader)) => leader.ok_or_else(|| self.not_leader(None))?,
         };
+
         let link = self.host.peers.link(leader).ok_or_else(|| self.not_leader(Some(leader)))?;
         let question = peer_request::Body::ReadIndex(pb::ReadIndexRequest {});
         let answer = link.request(self.id, question, self.host.timing.read_timeout).await;
+
         match answer.map_err(|error| LogError::Unavailable(format!("{}: {error}", self.name())))? {
             peer_response::Body::ReadIndex(pb::ReadIndexResponse { outcome: Some(outcome) }) => match outcome {
                 Outcome::LogId(id) => Ok(raft::log_id_from_wire(&id)),
@@ -235,6 +240,7 @@ impl Core {
         if self.raft.as_leader().is_ok() {
             self.wake();
         }
+
         // No earlier answer of the followers counts.
         let read_index = LinearizerOption::new(Some(Duration::ZERO), !self.withholds_heartbeats());
         match self.raft.get_read_linearizer(read_index.with_wait_timeout(self.answer_limit())).await {
@@ -263,18 +269,21 @@ impl Core {
         if page.offset >= end {
             return Ok(page);
         }
+
         let mut at = match from {
             Some(mark) => mark,
             None => self.seek(page.offset)?,
         };
         page.resume = Some(at);
+
         while at.offset < end && !page.is_full() {
-            for placed in self.entries_for(page.end(), at, READ_CHUNK).await? {
-                if let Some(batch) = &placed.batch {
-                    let taken = page.take(batch, placed.base, placed.added);
+            for entry in self.entries_for(page.end(), at, READ_CHUNK).await? {
+                if let Some(batch) = &entry.batch {
+                    let taken = page.take(batch, entry.base, entry.added);
                     taken.map_err(|error| self.damaged(error.to_string()))?;
                 }
-                at = placed.end();
+
+                at = entry.end();
                 if page.is_full() && page.end() < at.offset {
                     return Ok(page);
                 }
@@ -291,12 +300,12 @@ impl Core {
     pub(super) fn entry_at(&self, offset: Offset) -> Result<(LogId, Batch), LogError> {
         let mut at = self.seek(offset)?;
         loop {
-            for placed in self.read_entries(at, READ_CHUNK)? {
-                at = placed.end();
-                if let Some(batch) = placed.batch
+            for entry in self.read_entries(at, READ_CHUNK)? {
+                at = entry.end();
+                if let Some(batch) = entry.batch
                     && at.offset > offset
                 {
-                    return Ok((placed.id, batch));
+                    return Ok((entry.id, batch));
                 }
             }
         }
@@ -304,21 +313,15 @@ impl Core {
 
     /// Whether the applied records from this offset on have these keys and values.
     pub(super) fn has_records(&self, first: Offset, records: &[NewRecord]) -> Result<bool, LogError> {
-        let differs = |stored: &Record| {
-            let expected = stored.offset.checked_sub(first).and_then(|index| records.get(index as usize));
-            expected.is_some_and(|record| {
-                (&record.key, &record.value, record.null_value) != (&stored.key, &stored.value, stored.null_value)
-            })
-        };
-
         let end = first + records.len() as u64;
         let mut at = self.seek(first)?;
         while at.offset < end {
-            for placed in self.read_entries(at, READ_CHUNK)? {
-                at = placed.end();
-                let overlaps = placed.added > 0 && placed.base < end && at.offset > first;
-                let Some(batch) = placed.batch.filter(|_| overlaps) else { continue };
-                if batch.decode(placed.base).map_err(|error| self.damaged(error.to_string()))?.iter().any(differs) {
+            for entry in self.read_entries(at, READ_CHUNK)? {
+                at = entry.end();
+                let overlaps = entry.added > 0 && entry.base < end && at.offset > first;
+                let Some(batch) = entry.batch.filter(|_| overlaps) else { continue };
+                let stored = batch.decode(entry.base).map_err(|error| self.damaged(error.to_string()))?;
+                if stored.iter().any(|stored| differs(stored, first, records)) {
                     return Ok(false);
                 }
             }
@@ -332,10 +335,11 @@ impl Core {
         if index >= self.applied.next_index() {
             return Err(missing());
         }
+
         // The offset is not used, so any will do.
         let entries = self.applied_entries(LogPosition { index, offset: 0 }, 1).await?;
-        let entry = entries.into_iter().next().filter(|placed| placed.id.index == index);
-        entry.and_then(|placed| placed.batch).map(|batch| batch.effects()).ok_or_else(missing)
+        let entry = entries.into_iter().next().filter(|entry| entry.id.index == index);
+        entry.and_then(|entry| entry.batch).map(|batch| batch.effects()).ok_or_else(missing)
     }
 
     /// See [`Partition::command_batches`].
@@ -363,10 +367,11 @@ impl Core {
         })
     }
 
-    /// The first offset that can be read, and the applied offset.
-    pub(super) fn bounds(&self) -> (Offset, Offset) {
-        let (start, end) = (self.applied.start(), self.applied.end());
-        (start.min(end), end)
+    /// The offsets that can be read: from the start up to the applied offset.
+    pub(super) fn bounds(&self) -> Range<Offset> {
+        let start = self.applied.start();
+        let end = self.applied.end();
+        start.min(end)..end
     }
 
     /// Refuses an offset before the start. All replicas do so alike, even those that still have the records.
@@ -404,17 +409,19 @@ impl Core {
         end: Offset,
         max_bytes: u64,
     ) -> Result<(Vec<PlacedBatch>, LogPosition), LogError> {
+        assert!(offset < end, "a read of batches begins at offset {offset}, but ends at {end}");
         self.check_start(offset)?;
         let mut at = match from {
             Some(mark) => mark,
             None => self.seek(offset)?,
         };
+
         let mut batches = Vec::new();
         let mut bytes = 0;
         while at.offset < end && (batches.is_empty() || bytes < max_bytes) {
-            for placed in self.entries_for(offset.max(at.offset), at, max_bytes.saturating_sub(bytes).max(1)).await? {
-                at = placed.end();
-                if let AppliedEntry { batch: Some(batch), base, added, .. } = placed
+            for entry in self.entries_for(offset.max(at.offset), at, max_bytes.saturating_sub(bytes).max(1)).await? {
+                at = entry.end();
+                if let AppliedEntry { batch: Some(batch), base, added, .. } = entry
                     && added > 0
                     && base + added > offset
                 {
@@ -431,6 +438,7 @@ impl Core {
         if self.log.wal().is_in_memory(at.index) {
             return self.read_entries(at, bytes);
         }
+
         let core = self.clone();
         let read = world::spawn_blocking(move || core.read_entries(at, bytes)).await;
         match read.unwrap_or_else(|error| Err(LogError::Stopped(format!("{}: {error}", self.name())))) {
@@ -457,15 +465,14 @@ impl Core {
     /// As [`Core::read_entries`], but only entries before `upto`, which must all be applied.
     pub(super) fn read_range(&self, at: LogPosition, upto: u64, bytes: u64) -> Result<Vec<AppliedEntry>, LogError> {
         let LogPosition { index, offset } = at;
-        let base_after_it = || self.applied.base_with_archive().filter(|base| index <= base.summary.last.index);
-        if let Some(base) = base_after_it() {
+        if let Some(base) = self.base_covering(index) {
             return self.read_archive(&base, index..upto, bytes);
         }
 
         let entries = self.log.read(index..upto, bytes).map_err(|error| self.damaged(error.to_string()))?;
-        let voids = self.applied.rejected(index..index + entries.len() as u64);
+        let rejected = self.applied.rejected(index..index + entries.len() as u64);
         // A purge may have removed entries meanwhile, and forgotten which of them were rejected. It sets the base first.
-        if let Some(base) = base_after_it() {
+        if let Some(base) = self.base_covering(index) {
             return self.read_archive(&base, index..upto, bytes);
         }
         if entries.is_empty() {
@@ -473,19 +480,24 @@ impl Core {
         }
 
         let mut base = offset;
-        let mut placed = Vec::with_capacity(entries.len());
+        let mut applied = Vec::with_capacity(entries.len());
         for (index, entry) in (index..).zip(entries) {
             let id = raft::from_log_id(&entry.log_id);
             if id.index != index {
                 return Err(self.damaged(format!("entry {index}, offset {base}, is not kept here; found {id}")));
             }
-            let is_rejected = voids.binary_search(&index).is_ok();
+            let is_rejected = rejected.binary_search(&index).is_ok();
             let batch = if let EntryPayload::Normal(batch) = entry.payload { Some(batch) } else { None };
             let added = batch.as_ref().filter(|_| !is_rejected).map_or(0, |batch| batch.added(base));
-            placed.push(AppliedEntry { id, batch, base, added, is_rejected });
+            applied.push(AppliedEntry { id, batch, base, added, is_rejected });
             base += added;
         }
-        Ok(placed)
+        Ok(applied)
+    }
+
+    /// The base, if the entry with this index is at or before it.
+    fn base_covering(&self, index: u64) -> Option<Base> {
+        self.applied.base_with_archive().filter(|base| index <= base.summary.last.index)
     }
 
     /// Reads entries up to a base. If none of them is kept, the result is the last entry of the base, without its batch.
@@ -511,4 +523,12 @@ impl Core {
         tracing::error!(partition = %self.name(), %detail, "cannot read a committed part of the log");
         LogError::Unavailable(format!("{}: {detail}", self.name()))
     }
+}
+
+/// Whether a stored record differs from the one at its offset among `records`, which begin at offset `first`.
+fn differs(stored: &Record, first: Offset, records: &[NewRecord]) -> bool {
+    let expected = stored.offset.checked_sub(first).and_then(|index| records.get(index as usize));
+    expected.is_some_and(|record| {
+        (&record.key, &record.value, record.null_value) != (&stored.key, &stored.value, stored.null_value)
+    })
 }

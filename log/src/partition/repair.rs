@@ -2,8 +2,9 @@
 //!
 //! **Invariant** (R10): a repair writes only bytes that have the length and the checksum in the archive's index.
 use super::{
-    Partition,
+    Core, Partition,
     checkpoint::{DamagedBlock, LogStart},
+    fold::LogPosition,
     read::READ_CHUNK,
 };
 use crate::{error::LogError, id::NodeId, world};
@@ -21,9 +22,9 @@ pub(crate) enum BlockRepair {
     Repaired {
         from: NodeId,
     },
-    /// Its archive is not in use any more.
+    /// The archive of the block is not in use any more.
     Gone,
-    /// No node that answers has its entries.
+    /// No node that answers has the entries of the block.
     Waiting,
 }
 
@@ -35,6 +36,7 @@ impl Partition {
         let Some((archive, summary)) = base.and_then(|base| base.archive.zip(Some(base.summary))) else {
             return Ok(BlockRepair::Gone);
         };
+
         let indexes = archive.indexes_in(block.number, summary.position().index);
         let request =
             pb::ArchiveBlockRequest { from: indexes.start, to: indexes.end, history_index: summary.start.history };
@@ -58,23 +60,31 @@ impl Partition {
     pub(crate) async fn read_archive_block(&self, request: pb::ArchiveBlockRequest) -> Result<Bytes, String> {
         let core = self.core.clone();
         let first = core.applied.seek_index(request.from).filter(|_| request.to <= core.applied.next_index());
-        let mut at = first.ok_or("this replica lacks these entries")?;
-        let start = LogStart { history: request.history_index, ..LogStart::default() };
+        let at = first.ok_or("this replica lacks these entries")?;
 
-        let read = move || {
-            let mut block = Vec::new();
-            while at.index < request.to && block.len() <= MAX_BLOCK {
-                for entry in core.read_range(at, request.to, READ_CHUNK)? {
-                    at = entry.end();
-                    let entry =
-                        entry.into_archived().filter(|entry| entry.id.index >= request.from && start.keeps(entry));
-                    entry.inspect(|entry| entry.add_to(&mut block));
+        let task = world::spawn_blocking(move || core.compute_block(at, request));
+        let block = task.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        if block.len() > MAX_BLOCK { Err("these entries are more than a block".into()) } else { Ok(block.into()) }
+    }
+}
+
+impl Core {
+    /// Encodes the requested entries as a block, reading from `at` on. Stops once the block exceeds [`MAX_BLOCK`]. May block on a disk.
+    fn compute_block(&self, mut at: LogPosition, request: pb::ArchiveBlockRequest) -> Result<Vec<u8>, LogError> {
+        let start = LogStart { history: request.history_index, ..LogStart::default() };
+        let mut block = Vec::new();
+
+        while at.index < request.to && block.len() <= MAX_BLOCK {
+            for entry in self.read_range(at, request.to, READ_CHUNK)? {
+                at = entry.end();
+                if let Some(entry) = entry.into_archived()
+                    && entry.id.index >= request.from
+                    && start.keeps(&entry)
+                {
+                    entry.add_to(&mut block);
                 }
             }
-            Ok::<_, LogError>(block)
-        };
-        let block = world::spawn_blocking(read).await.map_err(|error| error.to_string())?;
-        let block = block.map_err(|error| error.to_string())?;
-        if block.len() > MAX_BLOCK { Err("these entries are more than a block".into()) } else { Ok(block.into()) }
+        }
+        Ok(block)
     }
 }

@@ -43,7 +43,7 @@ const KEPT_PER_REPLAYED: u64 = 4;
 const KEPT_PER_HELD: u64 = 2;
 /// A compaction is worth its cost if it removes this many bytes for each one that it copies.
 const REMOVED_PER_COPIED: u64 = 2;
-/// It must also remove this many bytes, or a quarter of a segment.
+/// A compaction must also remove this many bytes, or a quarter of a segment.
 const MIN_REMOVED: u64 = 256 << 10;
 /// A compaction waits this long for views and followers to pass its checkpoint. Otherwise they would begin again at the new base.
 const COMPACTION_DELAY: Duration = Duration::from_secs(3);
@@ -54,33 +54,33 @@ const MAX_AHEAD: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RetentionDelay {
-    /// A service has not read them, or cannot be asked. The text names its partition.
+    /// A service has not read the records, or cannot be asked. The text names the partition of the service.
     #[error("{0}")]
     Listener(String),
     /// The partition or the cluster map has no leader with a majority.
     #[error("{0}")]
     Unavailable(String),
-    /// Their entries have the answers to commands whose idempotency keys have not expired.
+    /// The entries of the records have the answers to commands whose idempotency keys have not expired.
     #[error(
         "answers to commands stay on disk until their idempotency keys expire. On a low disk, a shorter idempotency.keep frees them"
     )]
     Idempotency,
-    /// A backup is about to read them.
+    /// A backup is about to read the records.
     #[error("a backup is reading the deleted records")]
     Backup,
-    /// A replica that is behind needs them.
+    /// A replica that is behind needs the records.
     #[error("a replica that is behind is copying the deleted records")]
     Replica,
-    /// Its service has two state versions, and the older one needs the log.
+    /// The partition's service has two state versions, and the older one needs the log.
     #[error("nodes with an older state version need the deleted records: finish the update of the service, or undo it")]
     Update,
-    /// Their log time is ahead of this node's clock by this much, so they do not age yet.
+    /// The log time of the records is ahead of this node's clock by this much, so they do not age yet.
     #[error("its log time is {:#} ahead, because a clock was wrong: a retention by size still works", jiff::SignedDuration::from_secs(.0.as_secs().cast_signed()))]
     Clock(Duration),
     /// The cluster was restored, and is not resumed yet. This many records have expired.
     #[error("the cluster is held since its restore; once it is resumed, it deletes up to {0} of them")]
     Held(u64),
-    /// No majority of the clocks confirms their age.
+    /// No majority of the clocks confirms the age of the records.
     #[error("no majority of the nodes agrees on the time: check their clocks, and start those that are down")]
     UnconfirmedTime,
     /// This node cannot write or rewrite a file. The text says why.
@@ -110,7 +110,7 @@ impl RetentionDelay {
 pub(crate) struct PurgeRules {
     /// How long trimmed records may stay in the log. `None`: until their space is worth a purge.
     pub within: Option<Duration>,
-    /// How much longer they may stay in an archive, which is costly to write again.
+    /// How much longer trimmed records may stay in an archive, which is costly to write again.
     pub archive_grace: Duration,
     /// The topic has no retention, so a compaction keeps the command batches without records, too.
     pub keeps_history: bool,
@@ -120,7 +120,7 @@ pub(crate) struct PurgeRules {
     pub is_over_budget: bool,
 }
 
-/// What the last rounds have left behind.
+/// The results of the last rounds of trims and purges.
 #[derive(Default)]
 pub(super) struct RetentionState {
     trim_delay: Option<RetentionDelay>,
@@ -159,8 +159,8 @@ impl Partition {
 
     /// Size of the log, including purged entries.
     fn total_bytes(&self) -> u64 {
-        let (last, bytes) = self.core.applied.progress();
-        last.map_or(0, |last| fold::log_bytes(last.index, bytes))
+        let applied = self.core.applied.position();
+        applied.last.map_or(0, |last| fold::log_bytes(last.index, applied.batch_bytes))
     }
 
     /// The checkpoint after which the durable log begins. All zeros if the log is complete.
@@ -273,7 +273,7 @@ impl Partition {
     }
 
     /// The next offset that this partition's service reads of a source. `None`: it does not listen to the topic, or that offset is
-    /// deleted, so that it will never read on.
+    /// deleted, so that the service can never continue.
     ///
     /// # Errors
     /// The service does not run on this node, or this replica may be behind.
@@ -281,6 +281,7 @@ impl Partition {
         if !self.core.applied.listens_to(&request.topic).ok_or("this node does not run the service")? {
             return Ok(None);
         }
+
         let offset = || Some(self.source_offset(PartitionId(request.source))).filter(|read| *read >= request.start);
         if offset().is_none() {
             self.core.await_consistency(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
@@ -303,11 +304,13 @@ impl Partition {
         if let Some(now) = self.core.host.vitals.time().earliest.filter(|_| rules.is_low) {
             self.core.applied.release_old_entries(now);
         }
+
         let mut result = self.try_purge(rules).await;
         if result.as_ref().is_err_and(is_out_of_space) {
             self.core.host.wal.request_space();
             result = self.core.host.checkpoints.checkpoints().make_space().await.and(result);
         }
+
         let delay = result.unwrap_or_else(|error| {
             tracing::warn!(partition = %self.name(), %error, "cannot purge the log, retrying");
             Some(RetentionDelay::Storage(format!("cannot purge the log: {error}")))
@@ -316,7 +319,7 @@ impl Partition {
         self.retention_state().purge_delay = delay.filter(|_| has_trimmed_records);
     }
 
-    /// Returns what keeps it from purging up to the start.
+    /// Purges if that is due. Returns the reason why the log cannot be purged up to the start, if there is one.
     async fn try_purge(&self, rules: PurgeRules) -> io::Result<Option<RetentionDelay>> {
         let core = &self.core;
         let log = core.log.wal();
@@ -325,9 +328,11 @@ impl Partition {
         if core.applied.has_stopped_checkpoints() {
             return Ok(Some(RetentionDelay::Storage("this node does not run the service".into())));
         }
+
         checkpoints.remove_before_base(log).await?;
         core.applied.forget_rejected_below(log.purged_durably().map_or(0, |purged| purged.index + 1));
         checkpoints.remove_excess_keys(core.id, &core.applied).await?;
+
         let may_wait = !(rules.is_low || rules.is_over_budget && self.excess_bytes() > 0);
         // A leader postpones a purge while a follower is being sent these entries. With ever later bases it might never be done.
         let first = core.applied.base().map_or(0, |base| base.index);
@@ -343,6 +348,7 @@ impl Partition {
         if !rules.is_low && core.applied.is_ahead_of_peers() {
             return Ok(Some(RetentionDelay::Update));
         }
+
         let limit = backup.filter(|_| may_wait).unwrap_or(u64::MAX);
         let start = core.applied.start();
         let trimmed = core.applied.last_trim_point(|at| at.end <= start);
@@ -350,6 +356,7 @@ impl Partition {
         let goal =
             unneeded.and_then(|last| core.applied.last_trim_point(|at| at.index <= last.index && at.index < limit));
         let [trimmed_end, unneeded_end, goal_end] = [trimmed, unneeded, goal].map(|at| at.map_or(0, |at| at.end));
+
         if let Some(base) = self.next_base(rules, first..limit, goal).await? {
             if base.summary.start.position.offset >= goal_end {
                 self.retention_state().caught_up = Some(Instant::now());
@@ -361,6 +368,7 @@ impl Partition {
             // The base is openraft's snapshot. When it learns of a new one, it purges the log up to there.
             core.raft.trigger().snapshot().await.map_err(io::Error::other)?;
         }
+
         let for_answers = (unneeded_end < trimmed_end).then_some(RetentionDelay::Idempotency);
         Ok(for_answers.or((goal_end < unneeded_end).then_some(RetentionDelay::Backup)))
     }
@@ -400,12 +408,14 @@ impl Partition {
         let checkpoints = self.core.host.checkpoints.checkpoints();
         let base = self.base();
         let goal = goal.filter(|goal| entries.contains(&goal.index));
+
         // All records in an archive are trimmed, and it is removed with its base.
         let frees_archive = base.archive_bytes > 0;
         let is_late = goal.is_some() && (frees_archive || rules.within.is_some_and(|time| self.has_waited(time)));
         if !is_late && !log.has_sealed_entries() {
             return Ok(None);
         }
+
         // Before its first event, a service has no records either. But its command batches are history.
         let loses_history = |at: &CheckpointSummary| rules.keeps_history && at.end == 0 && at.eventless_bytes > 0;
         let is_usable = |at: &CheckpointSummary| {
@@ -413,12 +423,14 @@ impl Partition {
             entries.contains(&at.last.index) && !is_needed
         };
         let existing = checkpoints.summaries(self.id()).await?.into_iter().rfind(is_usable);
+
         // Only a replay leaves out the keys that a trim has forgotten.
         let sheds_keys = goal.is_some_and(|goal| goal.end <= applied.trimmed())
             && applied.has_excess_keys(existing.unwrap_or(base).bytes);
         if let Some(existing) = existing.filter(|_| !sheds_keys || applied.detached().is_none()) {
             return checkpoints.prepare_base(log, applied, existing.last.index, None).await.map(Some);
         }
+
         let is_worth_it = |goal: &TrimPoint| {
             let kept = self.total_bytes().saturating_sub(goal.log_bytes);
             is_late
@@ -454,6 +466,7 @@ impl Partition {
         if needed > self.core.host.vitals.disk_space().free {
             return Err(io::Error::other(format!("it needs {needed} free bytes to copy the records that are kept")));
         }
+
         let start = start_after(goal, base.start);
         let checkpoints = self.core.host.checkpoints.checkpoints();
         checkpoints.replay_base(self.core.log.wal(), applied, scratch, entries.start, Some(start)).await.map(Some)
@@ -502,13 +515,13 @@ impl Partition {
         chosen.take_if(|(_, since)| since.elapsed() >= COMPACTION_DELAY).map(|(checkpoint, _)| checkpoint)
     }
 
-    /// Whether a new file of this size leaves as much again free.
+    /// Whether a new file of this size takes at most half of the free space.
     fn has_room_for(&self, bytes: u64) -> bool {
         bytes <= self.core.host.vitals.disk_space().free / 2
     }
 }
 
-/// Where a log begins that began at `before`, without the entries up to a trim point.
+/// The new start of a log that began at `before`, once the entries up to a trim point are removed.
 fn start_after(point: TrimPoint, before: LogStart) -> LogStart {
     let position = LogPosition { offset: point.end, index: point.index + 1 };
     LogStart { position, record_bytes: point.record_bytes, history: before.history.max(position.index) }
@@ -516,10 +529,11 @@ fn start_after(point: TrimPoint, before: LogStart) -> LogStart {
 
 /// What a compaction from one base to the next would do.
 struct Compaction {
-    /// Its gain and its cost, in bytes.
+    /// The gain of the compaction, in bytes.
     removed: u64,
+    /// The cost of the compaction, in bytes.
     copied: u64,
-    /// It keeps the command batches without records.
+    /// The compaction keeps the command batches without records.
     keeps_history: bool,
 }
 

@@ -11,11 +11,13 @@ impl Partition {
     pub(crate) async fn receive_snapshot(&self, chunk: pb::SnapshotChunk) -> Result<pb::SnapshotAck, String> {
         let core = &self.core;
         let _receiving = core.receiving.lock().await;
+
         let leader = raft::vote_from_wire(chunk.vote.as_ref());
         let last = chunk.last.as_ref().map(raft::log_id_from_wire).ok_or("the snapshot has no last entry")?;
         if !leader.committed || last.term > leader.term {
             return Err(format!("a snapshot up to entry {last} cannot come from a node with the vote {leader:?}"));
         }
+
         let done = |vote| Ok(pb::SnapshotAck { vote: Some(raft::vote_to_wire(vote)) });
         let own = core.log.wal().vote().unwrap_or_default();
         if own.term > leader.term {
@@ -26,21 +28,25 @@ impl Partition {
             core.log.wal().flushed().await.map_err(|error| error.to_string())?;
             return done(leader);
         }
+
         // A snapshot frees the whole log, so even a full disk takes one that fits.
         let disk = core.host.vitals.disk_space();
         let rest = snapshot_bytes(&chunk).saturating_sub(chunk.offset);
         if disk.space == Space::Full && rest > disk.free {
             return Err("this node's disk is full".into());
         }
+
         let checkpoints = core.host.checkpoints.checkpoints();
         let received = checkpoints.receive(core.id, &core.applied, chunk).await.map_err(|error| error.to_string())?;
         let Some(received) = received else { return Ok(pb::SnapshotAck { vote: None }) };
+
         tracing::info!(partition = %self.name(), %last, "installing a snapshot: the leader has purged entries that are missing here");
         let snapshot = raft::to_snapshot(received).map_err(|error| error.to_string())?;
         let answer = core.raft.install_full_snapshot(raft::to_vote(leader), snapshot).await;
         // After an error the group stops, but its state machine may still install the snapshot. So the files must stay.
         let vote = raft::from_vote(&answer.map_err(|fatal| fatal.to_string())?.vote);
         checkpoints.end_transfer(core.id);
+
         if vote == leader {
             self.note_leader_heard(leader);
         }

@@ -9,23 +9,30 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-/// Appends that are timed at once, at most. A leader without a majority appends any number.
+/// Maximum number of appends that are timed at once. A leader without a majority can append any number.
 const MAX_TIMED: usize = 256;
 
 /// The times of one replica's entries.
 pub(crate) struct CommitClock {
     node: NodeId,
     telemetry: Arc<Telemetry>,
-    times: Mutex<Times<Instant>>,
+    times: Mutex<Times>,
 }
 
-struct Times<T> {
+/// An entry, and when it was appended or committed.
+#[derive(Clone, Copy)]
+pub(crate) struct TimedEntry {
+    pub id: LogId,
+    pub at: Instant,
+}
+
+struct Times {
     /// The last entry of each append of this leader that is not committed yet.
-    appended: VecDeque<(LogId, T)>,
+    appended: VecDeque<TimedEntry>,
     /// The oldest commit that is not applied yet.
-    committed: Option<(u64, T)>,
+    committed: Option<TimedEntry>,
     /// The first commit of the last term in which this replica has led.
-    term_start: Option<(LogId, T)>,
+    term_start: Option<TimedEntry>,
 }
 
 impl CommitClock {
@@ -34,45 +41,47 @@ impl CommitClock {
         CommitClock { node, telemetry, times: Mutex::new(times) }
     }
 
-    fn times(&self) -> MutexGuard<'_, Times<Instant>> {
+    fn times(&self) -> MutexGuard<'_, Times> {
         self.times.lock().expect("bookkeeping does not panic")
     }
 
-    /// `vote`: that of this replica. Only its own entries are timed.
+    /// Records an append. `vote` is the vote of this replica: only the entries of its own leadership are timed.
     pub(super) fn appended(&self, last: LogId, vote: Vote) {
         if vote.node == self.node && vote.term == last.term {
             let appended = &mut self.times().appended;
             if appended.len() == MAX_TIMED {
                 appended.pop_front();
             }
-            appended.push_back((last, Instant::now()));
+            appended.push_back(TimedEntry { id: last, at: Instant::now() });
         }
     }
 
     pub(super) fn committed(&self, last: LogId) {
         let mut times = self.times();
-        while let Some((id, at)) = times.appended.pop_front_if(|(id, _)| *id <= last) {
-            // Otherwise a later leader has committed or replaced it.
+        while let Some(TimedEntry { id, at }) = times.appended.pop_front_if(|appended| appended.id <= last) {
+            // An entry of an earlier term was committed or replaced by a later leader.
             if id.term == last.term {
                 let now = Instant::now();
                 self.telemetry.majority.record(now - at);
-                times.committed.get_or_insert((id.index, now));
-                if times.term_start.is_none_or(|(first, _)| first.term < id.term) {
-                    times.term_start = Some((id, now));
+
+                let commit = TimedEntry { id, at: now };
+                times.committed.get_or_insert(commit);
+                if times.term_start.is_none_or(|first| first.id.term < id.term) {
+                    times.term_start = Some(commit);
                 }
             }
         }
     }
 
-    /// `next`: the first index that is not applied.
+    /// Records that the entries below the index `next` are applied.
     pub(super) fn applied(&self, next: u64) {
-        if let Some((_, at)) = self.times().committed.take_if(|(index, _)| *index < next) {
-            self.telemetry.apply.record(at.elapsed());
+        if let Some(commit) = self.times().committed.take_if(|commit| commit.id.index < next) {
+            self.telemetry.apply.record(commit.at.elapsed());
         }
     }
 
     /// The first entry that this replica has committed in a term, and when. `None`: it has committed none in that term.
-    pub(crate) fn term_start(&self, term: Term) -> Option<(u64, Instant)> {
-        self.times().term_start.filter(|(first, _)| first.term == term).map(|(first, at)| (first.index, at))
+    pub(crate) fn term_start(&self, term: Term) -> Option<TimedEntry> {
+        self.times().term_start.filter(|first| first.id.term == term)
     }
 }

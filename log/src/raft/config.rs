@@ -18,7 +18,7 @@ pub(crate) fn config(cluster: String, timing: &Timing) -> Result<Arc<RaftConfig>
         // A restarted leader would campaign at once, and in all of its groups, although others lead them by now.
         enable_leader_restore: Some(false),
         enable_pre_vote: Some(true),
-        // It would take a quiet group for one without a majority. `Core::withholds_heartbeats` replaces it.
+        // openraft's probe would take a quiet group for one without a majority. `Core::withholds_heartbeats` replaces the probe.
         quorum_loss_probe_interval: None,
         broadcast_submitted_on_append: Some(true),
         max_payload_entries: APPEND_ENTRIES as u64,
@@ -29,5 +29,6 @@ pub(crate) fn config(cluster: String, timing: &Timing) -> Result<Arc<RaftConfig>
         purge_batch_size: 1,
         ..RaftConfig::default()
     };
+
     config.validate().map(Arc::new).map_err(|error| format!("timing: {error}"))
 }

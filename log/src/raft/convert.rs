@@ -135,6 +135,7 @@ pub(crate) fn wal_entry_from_wire(entry: pb::Entry) -> Result<WalEntry, EntryErr
         Ok(pb::EntryKind::Batch) => EntryKind::Batch,
         _ => return Err(EntryError::Kind(id, entry.kind)),
     };
+
     let actual = crc32c::crc32c(&entry.payload);
     if actual != entry.crc {
         return Err(EntryError::Checksum(id, actual, entry.crc));

@@ -37,6 +37,14 @@ pub(crate) struct LogStore {
     clock: Arc<CommitClock>,
 }
 
+/// Two adjacent entries of different terms.
+struct TermBoundary {
+    /// The last entry of the earlier term.
+    last: LogId,
+    /// The first entry of the next term.
+    next: LogId,
+}
+
 impl LogStore {
     pub(crate) fn new(wal: PartitionLog, clock: CommitClock) -> Self {
         LogStore { wal, clock: Arc::new(clock) }
@@ -81,7 +89,8 @@ impl LogStore {
         max_bytes: u64,
     ) -> io::Result<Vec<EntryOf<TypeConfig>>> {
         while !self.wal.is_in_memory(range.start) {
-            let (store, range) = (self.clone(), range.clone());
+            let store = self.clone();
+            let range = range.clone();
             match world::spawn_blocking(move || store.read(range, max_bytes)).await? {
                 Err(error) => self.wal.await_repair(error).await?,
                 entries => return entries,
@@ -101,15 +110,19 @@ impl LogStore {
     }
 
     /// Finds the last entry of the term of `at`, and the entry after it. `last` must be in a later term.
-    fn end_of_term(&self, at: LogId, last: LogId) -> io::Result<(LogId, LogId)> {
+    fn end_of_term(&self, at: LogId, last: LogId) -> io::Result<TermBoundary> {
         let mut inside = at;
         let mut beyond = last;
         while inside.index + 1 < beyond.index {
             let middle = inside.index + (beyond.index - inside.index) / 2;
             let middle = self.wal.log_id(middle).ok_or_else(|| missing(middle))?;
-            *(if middle.term == at.term { &mut inside } else { &mut beyond }) = middle;
+            if middle.term == at.term {
+                inside = middle;
+            } else {
+                beyond = middle;
+            }
         }
-        Ok((inside, beyond))
+        Ok(TermBoundary { last: inside, next: beyond })
     }
 
     /// The part of a range that is in the log.
@@ -124,6 +137,7 @@ impl LogStore {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
+
         let first = self.wal.purged().map_or(0, |purged| purged.index + 1);
         let next = self.wal.last().map_or(0, |last| last.index + 1);
         let start = start.max(first);
@@ -139,16 +153,18 @@ pub(crate) async fn become_sole_member(
     batches: Vec<Batch>,
 ) -> io::Result<()> {
     log.save_vote(Vote { term, node, committed: false }).await?;
+
     let first = log.last().map_or(0, |last| last.index + 1);
     let batches = batches.into_iter().map(|batch| (EntryKind::Batch, batch.bytes().clone()));
     let contents = batches.chain([(EntryKind::Membership, sole_member(node))]);
-    let entry = |(index, (kind, payload)): (u64, (EntryKind, bytes::Bytes))| WalEntry {
+    let entries = (first..).zip(contents).map(|(index, (kind, payload))| WalEntry {
         id: LogId { term, index },
         kind,
         crc: crc32c::crc32c(&payload),
         payload,
-    };
-    log.append((first..).zip(contents).map(entry).collect(), Box::new(drop));
+    });
+    log.append(entries.collect(), Box::new(drop));
+
     log.save_committed(log.last());
     log.flushed().await
 }
@@ -201,9 +217,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let last = from_log_id(range.end());
         let mut found = Vec::new();
         while at.term != last.term {
-            let (end, next) = self.end_of_term(at, last)?;
-            found.push(to_log_id(end));
-            at = next;
+            let boundary = self.end_of_term(at, last)?;
+            found.push(to_log_id(boundary.last));
+            at = boundary.next;
         }
         found.push(to_log_id(last));
         Ok(found)

@@ -49,7 +49,7 @@ use tokio::sync::Notify;
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Ends the replication streams of a partition that are too far behind. openraft purges nothing that a stream has yet to
-/// send, so a slow replica could fill the disk of its leader. After the end of its stream it gets the base.
+/// send, so a slow replica could fill the disk of its leader. After the end of its stream, the replica gets the base.
 #[derive(Default)]
 pub(crate) struct StreamFloor {
     index: AtomicU64,
@@ -83,14 +83,13 @@ impl Network {
         floor: Arc<StreamFloor>,
         host: &NodeContext,
     ) -> Self {
-        let (peers, vitals, copy_limit) = (host.peers.clone(), host.vitals.clone(), host.copy_limit.clone());
         Network {
             partition,
             voters,
             floor,
-            peers,
-            vitals,
-            copy_limit,
+            peers: host.peers.clone(),
+            vitals: host.vitals.clone(),
+            copy_limit: host.copy_limit.clone(),
             checkpoints: host.checkpoints.checkpoints().clone(),
             answer_timeout: host.timing.answer_timeout(),
         }
@@ -194,11 +193,13 @@ impl PeerClient {
     /// Sends a heartbeat and waits for the answer. openraft sends no other one meanwhile, and a busy peer drops it unanswered.
     async fn send_heartbeat(&self, request: AppendEntriesRequest<TypeConfig>) -> Rpc<AppendResult<TypeConfig>> {
         self.check_silent()?;
+
         let target = self.target;
         let not_connected = || unreachable(&PeerError::NotConnected(target));
         let link = self.peers.link(target).ok_or_else(not_connected)?;
         let session = link.session().ok_or_else(not_connected)?;
         let pending = session.beat(heartbeat_to_wire(self.partition, &request)).ok_or_else(not_connected)?;
+
         let answer = world::timeout(self.answer_limit(), pending.answer()).await;
         let late = |_| unreachable(&PeerError::Unavailable(target, "it has not answered a heartbeat".into()));
         let ack = answer.map_err(late)?.ok_or_else(|| unreachable(&PeerError::Lost(target)))?;
@@ -211,6 +212,7 @@ impl PeerClient {
         else {
             return Err(unreachable(&PeerError::Unexpected(self.target)));
         };
+
         let last = answer.last_log_id.as_ref().map(|id| to_log_id(log_id_from_wire(id)));
         Ok(VoteResponse::new(to_vote(vote_from_wire(answer.vote.as_ref())), last, answer.granted))
     }
@@ -258,6 +260,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 let this = &*self;
                 return Ok(input.then(move |request| this.send_heartbeat(request)).boxed());
             }
+
             let appends = self.open_append().ok_or_else(|| unreachable(&PeerError::NotConnected(self.target)))?;
             Ok(pump(self, input, appends))
         }
@@ -280,6 +283,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let refused =
             TransferLeaderError::VoteChanged { expected: *request.from_leader(), actual: *request.from_leader() };
         let body = peer_request::Body::Transfer(transfer_to_wire(&request));
+
         match self.request(body, option.hard_ttl()).await? {
             peer_response::Body::Transfer(answer) if answer.accepted => Ok(Ok(())),
             peer_response::Body::Transfer(answer) => {
@@ -295,7 +299,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         Some(Backoff::new(std::iter::repeat(RETRY)))
     }
 
-    /// Sends the base. openraft's time limit is too short for that, and it would retry any error but `Unreachable` without a pause.
+    /// Sends the base. openraft's time limit is too short for that, and openraft retries any error but `Unreachable` without a pause.
     async fn full_snapshot(
         &mut self,
         vote: VoteOf<TypeConfig>,
@@ -306,10 +310,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let PeerClient { target, partition, peers, copy_limit, checkpoints, .. } = &*self;
         let sender = SnapshotSender { target: *target, partition: *partition, peers, copy_limit, checkpoints };
         let last = snapshot.meta.last_log_id.as_ref().map(from_log_id).unwrap_or_default();
+
         match world::select2(pin!(cancel), sender.send(from_vote(&vote), last).boxed()).await {
             Select2::First(closed) => Err(closed.into()),
             Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(to_vote(vote))),
-            Select2::Second(Err(why)) => Err(StreamingError::Unreachable(Unreachable::new(&AnyError::error(why)))),
+            Select2::Second(Err(error)) => {
+                Err(StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string()))))
+            }
         }
     }
 }
@@ -330,6 +337,7 @@ where
         window: Window::default(),
         failed: false,
     };
+
     let answers = stream::unfold(pump, async |mut pump| {
         let item = std::future::poll_fn(|cx| pump.poll(cx)).await?;
         Some((item, pump))
@@ -337,13 +345,18 @@ where
     answers.boxed()
 }
 
+/// An append that waits for the limit on copies.
+struct DelayedAppend {
+    pause: BoxFuture<'static, ()>,
+    append: pb::AppendBatch,
+}
+
 /// Sends the appends of one replication stream and receives its answers, in one task.
 struct Pump<'c, S> {
     client: &'c PeerClient,
     input: Option<S>,
     appends: AppendStream,
-    /// An append that waits for the limit on copies.
-    delayed: Option<(BoxFuture<'static, ()>, pb::AppendBatch)>,
+    delayed: Option<DelayedAppend>,
     window: Window,
     /// Index of the first entry that the replica has not confirmed. `None`: the stream has had no append yet.
     unacked: Option<u64>,
@@ -360,6 +373,7 @@ where
         if self.failed {
             return Poll::Ready(None);
         }
+
         while self.floor_raised.poll_unpin(cx).is_ready() {
             self.floor_raised = self.client.floor.raised.notified().boxed();
             if self.unacked.is_some_and(|index| index < self.client.floor.index.load(Ordering::Acquire)) {
@@ -367,6 +381,7 @@ where
                 return Poll::Ready(Some(Err(self.client.too_far_behind())));
             }
         }
+
         loop {
             let progress = match self.poll_send(cx) {
                 Ok(progress) => progress,
@@ -378,6 +393,7 @@ where
             if self.input.is_none() && self.window.is_empty() {
                 return Poll::Ready(None);
             }
+
             match self.appends.poll_ack(cx) {
                 Poll::Ready(Some(ack)) => {
                     let result = match self.window.answered(ack.answered) {
@@ -405,14 +421,16 @@ where
         if self.window.is_full() || self.appends.poll_room(cx).is_pending() {
             return Ok(false);
         }
-        if let Some((pause, _)) = &mut self.delayed
-            && pause.poll_unpin(cx).is_pending()
+
+        if let Some(delayed) = &mut self.delayed
+            && delayed.pause.poll_unpin(cx).is_pending()
         {
             return Ok(false);
         }
-        if let Some((_, append)) = self.delayed.take() {
-            return self.send(append);
+        if let Some(delayed) = self.delayed.take() {
+            return self.send(delayed.append);
         }
+
         let Some(input) = &mut self.input else { return Ok(false) };
         match input.poll_next_unpin(cx) {
             Poll::Ready(Some(request)) => {
@@ -420,8 +438,9 @@ where
                 // The entries may have been purged while they were read.
                 check_consecutive(&append).map_err(|_| self.client.too_far_behind())?;
                 self.unacked.get_or_insert(append.prev.map_or(0, |prev| prev.index + 1));
+
                 let Some(pause) = self.client.pause_before(&append) else { return self.send(append) };
-                self.delayed = Some((world::sleep(pause).boxed(), append));
+                self.delayed = Some(DelayedAppend { pause: world::sleep(pause).boxed(), append });
                 Ok(true)
             }
             Poll::Ready(None) => {
@@ -434,14 +453,16 @@ where
 
     /// Sends an append. Returns whether the connection has taken it.
     fn send(&mut self, mut append: pb::AppendBatch) -> Rpc<bool> {
-        // Not before the input is polled, because openraft waits between its attempts inside the input.
+        // This check must follow the poll of the input, because openraft waits between its attempts inside the input.
         self.client.check_silent()?;
+
         // openraft waits for the first answer of a stream. After it, an append without entries is only news for the follower.
         append.no_ack = append.entries.is_empty() && self.window.has_sent();
         match append.no_ack {
             true => self.window.sent_without_ack(),
             false => self.window.sent(append_size(&append)),
         }
+
         // If the connection is lost, the stream of answers ends.
         Ok(self.appends.send(append))
     }

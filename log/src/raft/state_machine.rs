@@ -53,6 +53,7 @@ impl StateMachine {
             self.apply_entry(entry);
         })
         .await?;
+
         self.applied.publish();
         Ok(end - first)
     }
@@ -62,12 +63,14 @@ impl StateMachine {
     pub(crate) async fn check_tail(&self) -> io::Result<VoterSets> {
         let applied = self.applied.membership().map(|(_, encoded)| decode_membership(&encoded));
         let mut last = applied.transpose().map_err(invalid)?;
+
         let note = |entry: EntryOf<TypeConfig>| {
             if let EntryPayload::Membership(membership) = entry.payload {
                 last = Some(membership);
             }
         };
         self.read(self.applied.next_index()..self.log.end(), note).await?;
+
         Ok(last.map(|membership| VoterSets::of(membership.get_joint_config())).unwrap_or_default())
     }
 
@@ -79,6 +82,7 @@ impl StateMachine {
             if entries.first().is_none_or(|first| first.log_id.index() != next) {
                 return Err(invalid(format!("entry {next} is not in the log")));
             }
+
             next += entries.len() as u64;
             entries.into_iter().for_each(&mut take);
             if next < range.end {
@@ -185,7 +189,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Tells openraft of a new base, which ends with this entry. It is on disk already.
+/// Tells openraft of a new base, which ends with this entry. The base is on disk already.
 pub(crate) struct SnapshotBuilder(Option<LogId>);
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {

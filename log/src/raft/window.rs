@@ -11,7 +11,7 @@ pub(super) struct Window {
     /// Size of each unanswered append, in order; `None` for those that need no ack. `bytes` is the sum of the sizes.
     unanswered: VecDeque<Option<usize>>,
     bytes: usize,
-    /// How many of them need an ack.
+    /// How many of the unanswered appends need an ack.
     awaited: usize,
     answered: u64,
 }
@@ -53,6 +53,8 @@ impl Window {
             }
             self.answered += 1;
         }
+
+        assert!(self.awaited > 0 || self.bytes == 0, "no append awaits an ack, but {} bytes do", self.bytes);
         true
     }
 }

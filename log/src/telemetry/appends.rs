@@ -1,4 +1,4 @@
-//! Counts appends at their partitions, which all entrances share.
+//! Counts appends at their partitions, so that the appends of all protocols are included.
 use super::{Recorder, catalog::*};
 use metrics::{Counter, Histogram};
 use std::time::Duration;

@@ -16,7 +16,7 @@ pub struct LeaderChange {
     pub leader: NodeId,
     /// The leader before it. `None`: the replica has known none since it was opened.
     pub previous: Option<NodeId>,
-    /// Why that one does not lead any more.
+    /// Why the previous leader does not lead any more.
     pub reason: ElectionReason,
     /// From the last sign of the previous leader to the first one of the new leader. A leader that failed may have worked for up to one
     /// heartbeat of this time. `None` without a previous leader.

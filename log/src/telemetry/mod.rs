@@ -71,6 +71,7 @@ impl Telemetry {
             recorder.counter(&LEADER_CHANGES, &[reason.as_str()]).increment(0);
         }
         recorder.counter(&LEADERLESS_MILLISECONDS, &[]).increment(0);
+
         let mut stages = BTreeMap::new();
         let [queue, sync, majority, apply] = ["queue", "sync", "majority", "apply"].map(|stage| {
             let timer = Arc::new(LatencyHistogram::new(recorder.histogram(&COMMIT_STAGE_SECONDS, &[stage])));
@@ -78,6 +79,7 @@ impl Telemetry {
             timer
         });
         let timers = Mutex::new([(COMMIT_STAGE_SECONDS.name, stages)].into());
+
         let appends = AppendMetrics::new(&recorder);
         Telemetry { recorder, appends, queue, sync, majority, apply, timers, leader_changes: Mutex::default() }
     }
@@ -104,7 +106,8 @@ impl Telemetry {
         all.filter_map(|(metric, (label, timer))| timer.latency(metric, label)).collect()
     }
 
-    /// `is_elected`: this node is the new leader. Only then the change is counted and logged, so that it is once in the cluster.
+    /// Records a change of leader. `is_elected`: this node is the new leader. Only that node counts and logs the change,
+    /// so that it is counted once in the cluster.
     pub(crate) fn record_leader_change(&self, change: LeaderChange, is_elected: bool) {
         if is_elected {
             let leaderless_ms = change.leaderless.map(|time| time.as_millis() as u64);
@@ -117,6 +120,7 @@ impl Telemetry {
                 tracing::info!(%partition, term, previous, reason = reason.as_str(), leaderless_ms, "elected as leader");
             }
         }
+
         let mut changes = lock(&self.leader_changes);
         if changes.len() == MAX_LEADER_CHANGES {
             changes.pop_front();

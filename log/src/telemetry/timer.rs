@@ -31,7 +31,7 @@ pub struct LatencyHistogram {
     recent: Mutex<Recent>,
 }
 
-/// In microseconds.
+/// The recent durations, in microseconds.
 struct Recent {
     current: Histogram<u32>,
     previous: Histogram<u32>,
@@ -54,6 +54,7 @@ impl LatencyHistogram {
     /// Records one duration.
     pub fn record(&self, took: Duration) {
         self.exported.record(took);
+
         let micros = took.as_micros().min(MAX_MICROS.into()) as u64;
         let mut recent = lock(&self.recent);
         recent.current.saturating_record(micros);
@@ -78,6 +79,7 @@ impl LatencyHistogram {
         let mut latest = Vec::from(recent.latest.clone());
         latest.sort_unstable();
         let current = Duration::from_micros(*latest.get(latest.len().checked_sub(1)? / 2)?);
+
         let all = recent.current.clone() + &recent.previous;
         let [p50, p99] = [0.5, 0.99].map(|quantile| Duration::from_micros(all.value_at_quantile(quantile)));
         Some(Latency { metric, label: label.to_owned(), count: all.len(), p50, p99, current })

@@ -27,25 +27,25 @@ impl PendingChanges {
         self.new.is_empty()
     }
 
-    /// Converts them to changes of a store.
+    /// Converts the pending changes to changes of a store.
     pub(super) fn into_changes(self) -> Vec<StoreChange> {
-        let change = |((key, tree), new): ((Vec<u8>, Tree), Option<Vec<u8>>)| {
+        let changes = self.new.into_iter().map(|((key, tree), new)| {
             let value = new.map(|value| seal(tree, &key, &value));
             StoreChange { tree, key, value }
-        };
-        self.new.into_iter().map(change).collect()
+        });
+        changes.collect()
     }
 
     fn put(&mut self, tree: Tree, key: Vec<u8>, new: Option<Vec<u8>>) {
         const OVERHEAD: usize = 100;
-        let value = new.as_ref().map_or(0, Vec::len);
+        let value_bytes = new.as_ref().map_or(0, Vec::len);
         match self.new.entry((key, tree)) {
             Entry::Occupied(mut old) => {
-                self.bytes += value;
+                self.bytes += value_bytes;
                 old.insert(new);
             }
             Entry::Vacant(free) => {
-                self.bytes += OVERHEAD + free.key().0.len() + value;
+                self.bytes += OVERHEAD + free.key().0.len() + value_bytes;
                 free.insert(new);
             }
         }
@@ -83,9 +83,8 @@ impl<'a> Change<'a> {
         Change { store, before, partition, trees, own: PendingChanges::default(), sum: 0 }
     }
 
-    /// The changes, and how much the sum of the partition's hashes has changed.
-    pub(super) fn finish(self) -> (BatchChanges, u128) {
-        (BatchChanges(self.own), self.sum)
+    pub(super) fn finish(self) -> BatchChanges {
+        BatchChanges { changes: self.own, sum: self.sum }
     }
 
     /// The value of a key.
@@ -94,12 +93,15 @@ impl<'a> Change<'a> {
     /// Errors of the store. Return them to the caller.
     pub fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         assert!(self.trees.contains(&tree), "the view did not declare tree {tree:?}, only {:?}", self.trees);
+
         let full_key = (partition_key(self.partition, key), tree);
         if let Some(new) = self.own.new.get(&full_key).or_else(|| self.before.new.get(&full_key)) {
             return Ok(new.clone());
         }
-        let stored = self.store.get(tree, &full_key.0)?;
-        stored.map(|stored| unseal(tree, &full_key.0, stored).map(|(value, _)| value)).transpose()
+
+        let (key, _) = &full_key;
+        let stored = self.store.get(tree, key)?;
+        stored.map(|stored| Ok(unseal(tree, key, stored)?.value)).transpose()
     }
 
     /// The value of a key, decoded.
@@ -155,17 +157,23 @@ impl<'a> Change<'a> {
 }
 
 /// The changes that a view made for one batch.
-pub(super) struct BatchChanges(PendingChanges);
+pub(super) struct BatchChanges {
+    changes: PendingChanges,
+    /// How much the sum of the partition's hashes changes.
+    pub sum: u128,
+}
 
 impl BatchChanges {
-    /// Adds them to the pending changes.
+    /// Adds these changes to the pending ones.
     pub(super) fn add_to(self, pending: &mut PendingChanges) {
-        pending.unindexed.extend(self.0.unindexed);
+        pending.unindexed.extend(self.changes.unindexed);
         if pending.new.is_empty() {
-            (pending.new, pending.bytes) = (self.0.new, self.0.bytes);
+            pending.new = self.changes.new;
+            pending.bytes = self.changes.bytes;
             return;
         }
-        for ((key, tree), new) in self.0.new {
+
+        for ((key, tree), new) in self.changes.new {
             pending.put(tree, key, new);
         }
     }

@@ -36,12 +36,14 @@ pub(super) fn check_position(partition: PartitionId, position: &Position, facts:
     let LogFacts { purged, found, hash, applied } = *facts;
     let Position { id, .. } = position;
     let rebuild = |reason, why: String| PositionCheck::Rebuild(reason, format!("partition {partition}: {why}"));
+
     if purged.is_some_and(|purged| id.index < purged) {
         return rebuild(
             RebuildReason::BehindPurge,
             format!("the view ends with entry {id}, but the log is purged up to {purged:?}"),
         );
     }
+
     match found {
         None => rebuild(RebuildReason::AheadOfLog, format!("the view ends with entry {id}, which is not in the log")),
         Some(found) if found != *id || hash != Some(position.hash) => rebuild(

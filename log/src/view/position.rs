@@ -49,15 +49,24 @@ pub(super) fn seal(tree: Tree, key: &[u8], value: &[u8]) -> Vec<u8> {
     [&hash_of(tree, key, value).to_le_bytes()[..HASH_BYTES], value].concat()
 }
 
-/// Verifies a stored value. Returns the value without its hash, and the full hash.
-pub(super) fn unseal(tree: Tree, key: &[u8], mut stored: Vec<u8>) -> Result<(Vec<u8>, u128), StoreError> {
+/// A stored value that matches its checksum.
+pub(super) struct VerifiedValue {
+    /// The value without the checksum.
+    pub value: Vec<u8>,
+    /// The full hash, of which the checksum is the first bytes.
+    pub hash: u128,
+}
+
+/// Verifies a stored value.
+pub(super) fn unseal(tree: Tree, key: &[u8], mut stored: Vec<u8>) -> Result<VerifiedValue, StoreError> {
     let damaged = || StoreError::Damaged(format!("a value in tree {tree} does not match its checksum"));
     if stored.len() < HASH_BYTES {
         return Err(damaged());
     }
+
     let value = stored.split_off(HASH_BYTES);
     let hash = hash_of(tree, key, &value);
-    if hash.to_le_bytes()[..HASH_BYTES] == stored { Ok((value, hash)) } else { Err(damaged()) }
+    if hash.to_le_bytes()[..HASH_BYTES] == stored { Ok(VerifiedValue { value, hash }) } else { Err(damaged()) }
 }
 
 /// A key with its partition in front, as it is stored.
@@ -82,7 +91,7 @@ pub(super) struct Position {
     pub hash: LogHash,
     /// The sum of the hashes of all values that the partition has in the view.
     pub sum: u128,
-    /// Views of the log use only its walk.
+    /// Views of the log use only [`StateProgress::walk`].
     pub state_progress: StateProgress,
 }
 
@@ -120,7 +129,7 @@ impl Position {
     }
 
     pub(super) fn decode(key: &[u8], stored: Vec<u8>) -> Result<Self, StoreError> {
-        let (value, _) = unseal(POSITIONS, key, stored)?;
+        let value = unseal(POSITIONS, key, stored)?.value;
         let StoredPosition { term, index, end, hash, sum, state_progress } = decode(POSITIONS, &value)?;
         Ok(Position { id: LogId { term, index }, end, hash, sum, state_progress })
     }
@@ -135,5 +144,5 @@ pub(super) fn format_change(version: u32) -> StoreChange {
 /// Whether a store has the format that this build writes.
 pub(super) fn has_version(store: &dyn ViewStore, version: u32) -> Result<bool, StoreError> {
     let Some(stored) = store.get(FORMAT, &[])? else { return Ok(false) };
-    Ok(decode::<(u32, u32)>(FORMAT, &unseal(FORMAT, &[], stored)?.0)? == (METADATA_VERSION, version))
+    Ok(decode::<(u32, u32)>(FORMAT, &unseal(FORMAT, &[], stored)?.value)? == (METADATA_VERSION, version))
 }

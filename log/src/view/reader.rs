@@ -31,7 +31,7 @@ impl<'a> ViewReader<'a> {
     pub fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let key = partition_key(self.partition, key);
         let stored = self.store.get(tree, &key)?;
-        stored.map(|stored| Ok(unseal(tree, &key, stored)?.0)).transpose()
+        stored.map(|stored| Ok(unseal(tree, &key, stored)?.value)).transpose()
     }
 
     /// At most `limit` pairs of a range, in the order of `direction`.
@@ -57,13 +57,10 @@ impl<'a> ViewReader<'a> {
             },
             bound => bound,
         };
+
         let range = (from.as_ref().map(Vec::as_slice), to.as_ref().map(Vec::as_slice));
         let pairs = self.store.range(tree, range, direction, limit)?;
-        let pair = |(mut key, stored): Pair| {
-            let value = unseal(tree, &key, stored)?.0;
-            Ok((key.split_off(8), value))
-        };
-        pairs.into_iter().map(pair).collect()
+        pairs.into_iter().map(|pair| unseal_pair(tree, pair)).collect()
     }
 
     /// Decodes the value of a pair that [`ViewReader::range`] returned.
@@ -73,4 +70,10 @@ impl<'a> ViewReader<'a> {
     pub fn decode<T: Decode<()>>(&self, tree: Tree, value: &[u8]) -> Result<T, StoreError> {
         decode(tree, value)
     }
+}
+
+/// Verifies a stored pair, and removes the partition from its key and the checksum from its value.
+fn unseal_pair(tree: Tree, (mut key, stored): Pair) -> Result<Pair, StoreError> {
+    let value = unseal(tree, &key, stored)?.value;
+    Ok((key.split_off(8), value))
 }

@@ -32,16 +32,19 @@ impl Scan {
         let from = self.last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let pairs = store.range(tree, (from, Bound::Unbounded), Direction::Ascending, STEP_PAIRS)?;
         self.pairs += pairs.len() as u64;
-        let more = pairs.len() == STEP_PAIRS;
+        let has_more = pairs.len() == STEP_PAIRS;
+
         self.last = None;
         for (key, stored) in pairs {
-            let (_, hash) = unseal(tree, &key, stored)?;
+            let hash = unseal(tree, &key, stored)?.hash;
             let sum = self.sums.entry(partition_of(&key)?).or_default();
             *sum = sum.wrapping_add(hash);
             self.last = Some(key);
         }
-        if !more {
-            (self.tree, self.last) = (self.tree + 1, None);
+
+        if !has_more {
+            self.tree += 1;
+            self.last = None;
         }
         Ok(None)
     }
@@ -56,6 +59,7 @@ impl Scan {
                 )));
             }
         }
+
         let lost =
             positions.iter().find(|(partition, position)| position.sum != 0 && !self.sums.contains_key(partition));
         match lost {

@@ -63,26 +63,17 @@ impl ViewSet {
         is_new: bool,
     ) -> Self {
         let dir = data_dir.join("views");
-        for name in stores.list(&dir).unwrap_or_default() {
-            // Such as `states.3`, after the last service was switched off.
-            let mut parts = name.split('.');
-            let is_unused = parts.next().is_some_and(|of| !views.iter().any(|view| view.name() == of));
-            if is_unused
-                && parts.next().is_some_and(|generation| generation.parse::<u64>().is_ok())
-                && let Err(error) = stores.remove(&dir.join(&name))
-            {
-                tracing::warn!(name, %error, "cannot remove the store of a view that this node no longer has");
-            }
-        }
-        let start = |view: Arc<dyn View>| {
+        remove_unused_stores(&views, &**stores, &dir);
+
+        let handles = views.into_iter().map(|view| {
             let (requests, queue) = mpsc::unbounded_channel();
             let board = Arc::new(Board::default());
             let keeper =
                 Keeper::new(view.clone(), stores.clone(), dir.clone(), cache_bytes, wal.clone(), is_new, board.clone());
             world::spawn_dedicated(&format!("view-{}", view.name()), keeper.run(queue));
             ViewHandle { view, requests, board, reads: Arc::default() }
-        };
-        ViewSet { handles: Arc::new(views.into_iter().map(start).collect()) }
+        });
+        ViewSet { handles: Arc::new(handles.collect()) }
     }
 
     /// Sends a request. The task is gone only after it was closed, and then no request matters.
@@ -145,12 +136,14 @@ impl ViewSet {
         let handle = self.handles.iter().find(|handle| handle.view.name() == view && is_covered(&*handle.view, source));
         let handle =
             handle.ok_or_else(|| LogError::Invalid(format!("this node keeps no view {view:?} of {}", source.name)))?;
+
         let _permit = ReadPermit::take(&handle.reads).ok_or_else(|| {
             LogError::Unavailable(format!("{}: {MAX_READS} reads of view {view:?} are waiting already", source.name))
         })?;
         if !handle.board.is_close(source.id, upto) {
             return Err(LogError::Unavailable(Self::progress_text(handle, source, upto)));
         }
+
         let attempts = async {
             loop {
                 let (answer, answered) = oneshot::channel();
@@ -165,6 +158,7 @@ impl ViewSet {
                 }
             }
         };
+
         match world::timeout(timeout, attempts).await {
             Ok(answer) => answer,
             Err(_) => Err(LogError::Unavailable(Self::progress_text(handle, source, upto))),
@@ -176,13 +170,29 @@ impl ViewSet {
         let status = handle.board.status(handle.view.name());
         let progress = status.partitions.iter().find(|progress| progress.partition == source.name);
         let built = progress.map_or(0, |progress| progress.built);
+
         let paused = status.paused.then(|| "paused, because the disk is nearly full".to_owned());
         let trouble = paused.or_else(|| progress.and_then(|progress| progress.trouble.clone())).or(status.last);
         let why = trouble.map_or_else(String::new, |why| format!(" ({why})"));
+
         let name = &source.name;
         let view = status.name;
         let state = status.state;
         format!("{name}: view {view:?} is {state} and has {built} of the {upto} records that this read needs{why}")
+    }
+}
+
+/// Removes the stores of views that the node no longer has, such as `states.3` after the last service was switched off.
+fn remove_unused_stores(views: &[Arc<dyn View>], stores: &dyn Views, dir: &Path) {
+    for name in stores.list(dir).unwrap_or_default() {
+        let mut parts = name.split('.');
+        let is_unused = parts.next().is_some_and(|of| !views.iter().any(|view| view.name() == of));
+        if is_unused
+            && parts.next().is_some_and(|generation| generation.parse::<u64>().is_ok())
+            && let Err(error) = stores.remove(&dir.join(&name))
+        {
+            tracing::warn!(name, %error, "cannot remove the store of a view that this node no longer has");
+        }
     }
 }
 

@@ -13,7 +13,6 @@ use crate::{
     world::{StoreError, ViewStore, panic_message},
 };
 use std::{
-    any::Any,
     fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
@@ -70,6 +69,15 @@ impl Progress {
     }
 }
 
+/// What one entry adds to the [`Progress`] of a view.
+#[derive(Default)]
+struct EntryEffect {
+    /// Number of records that the entry adds to the partition.
+    added: u64,
+    /// How much the sum of the partition's hashes changes.
+    sum: u128,
+}
+
 /// Why a view cannot continue with a partition.
 pub(super) enum ViewError {
     /// The view's store failed and must be rebuilt.
@@ -112,8 +120,8 @@ impl ViewSource {
     /// Where a new view of the state starts: at the last applied entry, with a walk over the state. `None`: not
     /// possible yet, because that entry is not on this node's disk.
     pub(super) fn start_of_state(&self, version: u32) -> io::Result<Option<Progress>> {
-        let (last, end) = self.applied.position();
-        let Some(last) = last else {
+        let applied = self.applied.position();
+        let Some(last) = applied.last else {
             // There is no state yet, so the log is complete.
             let state_progress = StateProgress { version, ..StateProgress::default() };
             return Ok(self.log.purged().is_none().then(|| Progress { state_progress, ..Progress::default() }));
@@ -121,10 +129,11 @@ impl ViewSource {
         if self.ready() <= last.index {
             return Ok(None);
         }
+
         let unknown = || io::Error::new(io::ErrorKind::NotFound, format!("no log hash is known after entry {last}"));
         let hash = self.log.log_hash_at(last.index)?.ok_or_else(unknown)?;
         let state_progress = StateProgress { version, visible_end: 0, walk: Some(Vec::new()) };
-        Ok(Some(Progress { last: Some(last), end, hash, sum: 0, state_progress }))
+        Ok(Some(Progress { last: Some(last), end: applied.end, hash, sum: 0, state_progress }))
     }
 
     /// Whether the next entry of a view was purged.
@@ -156,23 +165,26 @@ impl ViewSource {
     ) -> Result<u64, ViewError> {
         let Some(state) = self.state_of(view) else {
             if progress.built().is_none() {
-                // Says that there is more to do.
+                // Returning `max_bytes` tells the caller that there is more to do.
                 return self.walk_archive(view, store, pending, progress, max_bytes).map(|()| max_bytes);
             }
             return self.process_entries(view, store, pending, progress, max_bytes);
         };
+
         if !self.walk(view, state, store, pending, progress)? {
             // There may be more of the state to walk over.
             return Ok(max_bytes);
         }
+
         let mut reached = progress.clone();
         let processed = self.process_entries(view, store, pending, &mut reached, max_bytes);
+
         let keys = std::mem::take(&mut pending.unindexed);
         let at = format_args!("at entries {}..{}", progress.next(), reached.next());
-        let ((), changes, sum) =
+        let ((), changes) =
             self.collect_changes(view, store, pending, at, |change| states::index(state, keys, change))?;
+        *progress = Progress { sum: reached.sum.wrapping_add(changes.sum), ..reached };
         changes.add_to(pending);
-        *progress = Progress { sum: reached.sum.wrapping_add(sum), ..reached };
         self.update_visible_end(progress);
         processed
     }
@@ -198,13 +210,15 @@ impl ViewSource {
             if entry.id.index != index {
                 break;
             }
+
             bytes += entry.payload.len() as u64;
             let is_rejected = rejected.binary_search(&index).is_ok();
-            let (added, sum) = self.process_entry(view, store, pending, progress, &entry, is_rejected)?;
-            let hash = log_hash(&progress.hash, index, entry.id.term, entry.crc);
-            progress.end += added;
-            progress.sum = progress.sum.wrapping_add(sum);
-            (progress.last, progress.hash) = (Some(entry.id), hash);
+            let effect = self.process_entry(view, store, pending, progress, &entry, is_rejected)?;
+
+            progress.last = Some(entry.id);
+            progress.hash = log_hash(&progress.hash, index, entry.id.term, entry.crc);
+            progress.end += effect.added;
+            progress.sum = progress.sum.wrapping_add(effect.sum);
         }
         Ok(bytes)
     }
@@ -246,10 +260,11 @@ impl ViewSource {
         for _ in 0..WALK_STEPS {
             let Some(after) = progress.state_progress.walk.clone() else { return Ok(true) };
             let walk = |change: &mut Change<'_>| states::walk(state, &after, change);
-            let (rest, changes, sum) =
+            let (rest, changes) =
                 self.collect_changes(view, store, pending, format_args!("while walking over the state"), walk)?;
+
+            progress.sum = progress.sum.wrapping_add(changes.sum);
             changes.add_to(pending);
-            progress.sum = progress.sum.wrapping_add(sum);
             progress.state_progress.walk = rest;
             self.update_visible_end(progress);
         }
@@ -258,10 +273,10 @@ impl ViewSource {
 
     /// Sets the end of the entries whose effects the view may already have: it reads the state as it is now.
     fn update_visible_end(&self, progress: &mut Progress) {
-        progress.state_progress.visible_end = self.applied.position().0.map_or(0, |last| last.index + 1);
+        progress.state_progress.visible_end = self.applied.position().next_index();
     }
 
-    /// Processes one entry. Returns the number of records it adds, and the change of the hash sum.
+    /// Processes one entry.
     fn process_entry(
         &self,
         view: &dyn View,
@@ -270,16 +285,19 @@ impl ViewSource {
         progress: &Progress,
         entry: &WalEntry,
         is_rejected: bool,
-    ) -> Result<(u64, u128), ViewError> {
+    ) -> Result<EntryEffect, ViewError> {
         if entry.kind != EntryKind::Batch {
-            return Ok((0, 0));
+            return Ok(EntryEffect::default());
         }
+
         let batch = Batch::from_verified(entry.payload.clone(), entry.crc);
         let batch = batch
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("entry {}: {error}", entry.id)))?;
+
         let added = if is_rejected { 0 } else { batch.added(progress.end) };
         let entry = ArchivedEntry { id: entry.id, base: progress.end, batch };
-        Ok((added, self.process_batch(view, store, pending, &entry, added)?))
+        let sum = self.process_batch(view, store, pending, &entry, added)?;
+        Ok(EntryEffect { added, sum })
     }
 
     /// Processes a batch that adds this many records. Returns the change of the hash sum.
@@ -302,8 +320,10 @@ impl ViewSource {
             batch: &entry.batch,
             state: self.state.as_deref(),
         };
+
         let at = format_args!("at entry {}", entry.id);
-        let ((), changes, sum) = self.collect_changes(view, store, pending, at, |change| view.apply(&input, change))?;
+        let ((), changes) = self.collect_changes(view, store, pending, at, |change| view.apply(&input, change))?;
+        let sum = changes.sum;
         changes.add_to(pending);
         Ok(sum)
     }
@@ -316,14 +336,12 @@ impl ViewSource {
         before: &PendingChanges,
         at: fmt::Arguments<'_>,
         run: impl FnOnce(&mut Change<'_>) -> Result<T, StoreError>,
-    ) -> Result<(T, BatchChanges, u128), ViewError> {
+    ) -> Result<(T, BatchChanges), ViewError> {
         let mut change = Change::new(store, before, self.id, view.trees());
         let result = catch_unwind(AssertUnwindSafe(|| run(&mut change)));
-        let panicked = |payload: Box<dyn Any + Send>| {
+        let value = result.map_err(|payload| {
             ViewError::View(format!("the view panicked {at}: {}", panic_message(payload.as_ref())))
-        };
-        let value = result.map_err(panicked)??;
-        let (changes, sum) = change.finish();
-        Ok((value, changes, sum))
+        })??;
+        Ok((value, change.finish()))
     }
 }

@@ -9,7 +9,7 @@
 //! keys a batch may have changed. The current index keys come from the state, the previous ones from the tree `keys`.
 //! This needs no queue: a view that lags continues in the log. A new view walks over the state instead, and then
 //! continues in the log at the entry where the walk began; keys that changed during the walk are corrected by the
-//! entries after it. It needs nothing that was purged.
+//! entries after it. The view needs nothing that was purged.
 //!
 //! While it catches up, a view may show a later state of some keys than its position says, because the state is always
 //! read as it is now. The position stores up to which entry that is the case. The view is not read while less than that
@@ -108,22 +108,24 @@ pub(super) fn walk(
 
 /// Replaces the index keys of these keys by the current ones.
 fn update_index(keys: Vec<IndexedKey>, change: &mut Change<'_>) -> Result<(), StoreError> {
-    for (key, mut now) in keys {
-        now.sort_unstable();
-        now.dedup();
+    for (key, mut current) in keys {
+        current.sort_unstable();
+        current.dedup();
         let old = change.get(KEYS, &key)?;
-        let new = (!now.is_empty()).then(|| encode(&now));
+        let new = (!current.is_empty()).then(|| encode(&current));
         if new == old {
             continue;
         }
-        // These tell which entries of `PLACES` exist, so those are not read.
+
+        // The old index keys tell which entries of `PLACES` exist, so those entries are not read.
         let before: Vec<Vec<u8>> = old.as_ref().map(|old| decode(KEYS, old)).transpose()?.unwrap_or_default();
-        for index_key in before.iter().filter(|index_key| now.binary_search(index_key).is_err()) {
+        for index_key in before.iter().filter(|index_key| current.binary_search(index_key).is_err()) {
             change.replace_known(PLACES, &[index_key, &key[..]].concat(), Some(&[]), None);
         }
-        for index_key in now.iter().filter(|index_key| before.binary_search(index_key).is_err()) {
+        for index_key in current.iter().filter(|index_key| before.binary_search(index_key).is_err()) {
             change.replace_known(PLACES, &[index_key, &key[..]].concat(), None, Some(Vec::new()));
         }
+
         change.replace_known(KEYS, &key, old.as_deref(), new);
     }
     Ok(())
@@ -140,6 +142,7 @@ pub(crate) fn keys_at(
     let to = prefix_end(index_key);
     let from = if after.is_empty() { Bound::Included(&from[..]) } else { Bound::Excluded(&from[..]) };
     let to = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+
     let pairs = reader.range(PLACES, (from, to), Direction::Ascending, limit)?;
     Ok(pairs.into_iter().map(|(mut key, _)| key.split_off(index_key.len())).collect())
 }

@@ -146,9 +146,10 @@ impl ViewStatus {
 impl fmt::Display for ViewStatus {
     /// One line of text.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (built, end): (u64, u64) =
-            self.partitions.iter().fold((0, 0), |(built, end), p| (built + p.built.min(p.end), end + p.end));
+        let built: u64 = self.partitions.iter().map(|partition| partition.built.min(partition.end)).sum();
+        let end: u64 = self.partitions.iter().map(|partition| partition.end).sum();
         write!(f, "{}, has {built} of {end} records of {} partitions", self.state, self.partitions.len())?;
+
         if self.rebuilt() > 0 {
             write!(f, ", rebuilt {} times", self.rebuilt())?;
         }
@@ -158,6 +159,7 @@ impl fmt::Display for ViewStatus {
         if let Some(last) = &self.last {
             write!(f, " ({last})")?;
         }
+
         for ViewProgress { partition, trouble, .. } in &self.partitions {
             if let Some(trouble) = trouble {
                 write!(f, "; {partition} is stuck: {trouble}")?;
@@ -177,7 +179,18 @@ pub(super) struct Slot {
     pub stuck: bool,
 }
 
-/// The status of a view, shared between its task and those who ask for it.
+impl Slot {
+    fn progress(&self) -> ViewProgress {
+        ViewProgress {
+            partition: self.name.clone(),
+            built: self.built,
+            end: self.applied.end(),
+            trouble: self.trouble.clone(),
+        }
+    }
+}
+
+/// The status of a view, shared between its task and the callers that ask for the status.
 #[derive(Default)]
 pub(super) struct Board {
     inner: Mutex<BoardState>,
@@ -209,17 +222,11 @@ impl Board {
 
     pub(super) fn status(&self, name: &'static str) -> ViewStatus {
         let board = self.lock();
-        let progress = |slot: &Slot| ViewProgress {
-            partition: slot.name.clone(),
-            built: slot.built,
-            end: slot.applied.end(),
-            trouble: slot.trouble.clone(),
-        };
         ViewStatus {
             name,
             state: board.state,
             paused: board.paused,
-            partitions: board.slots.values().map(progress).collect(),
+            partitions: board.slots.values().map(Slot::progress).collect(),
             rebuilds: board.rebuilds.iter().map(|(reason, times)| (*reason, *times)).collect(),
             last: board.last.clone(),
         }

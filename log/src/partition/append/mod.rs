@@ -69,7 +69,25 @@ pub(crate) struct AppendQueue {
     queue: mpsc::UnboundedSender<AppendJob>,
     cursors: mpsc::UnboundedSender<CursorJob>,
     /// The limits of this partition and of the node.
-    budgets: [(Scope, Arc<Budget>); 2],
+    budgets: [ScopedBudget; 2],
+}
+
+/// A limit on the bytes in flight, and what it applies to.
+struct ScopedBudget {
+    scope: Scope,
+    budget: Arc<Budget>,
+}
+
+impl ScopedBudget {
+    fn take(&self, partition: &impl Fn() -> String, bytes: usize) -> Result<Permit, LogError> {
+        self.budget.take(bytes as u64).map_err(|in_flight| LogError::Busy {
+            partition: partition(),
+            scope: self.scope,
+            in_flight,
+            limit: self.budget.limit(),
+            retry_after: BUSY_RETRY,
+        })
+    }
 }
 
 /// The proposer's ends of the queues.
@@ -89,7 +107,7 @@ pub(crate) struct AppendJob {
     reply: oneshot::Sender<Result<Ack, LogError>>,
     /// Share of the limits on bytes in flight, released when the append is answered.
     _admitted: [Permit; 2],
-    /// When it was queued, since [`Core::opened`].
+    /// When the append was queued, counted from [`Core::opened`].
     queued_at: Duration,
 }
 
@@ -97,29 +115,22 @@ impl AppendQueue {
     pub(crate) fn new(limit: u64, node: Arc<Budget>) -> (Self, QueueReceivers) {
         let (queue, appends) = mpsc::unbounded_channel();
         let (cursors, cursor_jobs) = mpsc::unbounded_channel();
-        let budgets = [(Scope::Partition, Budget::new(limit)), (Scope::Node, node)];
+        let budgets = [
+            ScopedBudget { scope: Scope::Partition, budget: Budget::new(limit) },
+            ScopedBudget { scope: Scope::Node, budget: node },
+        ];
         (AppendQueue { queue, cursors, budgets }, QueueReceivers { appends, cursors: cursor_jobs })
     }
 
     /// Reserves `bytes` of the limits on bytes in flight, or fails with [`LogError::Busy`].
-    pub(super) fn admit(&self, partition: impl FnOnce() -> String, bytes: usize) -> Result<[Permit; 2], LogError> {
-        let take = |(scope, budget): &(Scope, Arc<Budget>)| {
-            budget.take(bytes as u64).map_err(|in_flight| (*scope, in_flight, budget.limit()))
-        };
+    pub(super) fn admit(&self, partition: impl Fn() -> String, bytes: usize) -> Result<[Permit; 2], LogError> {
         let [own, node] = &self.budgets;
-        let taken = take(own).and_then(|share| Ok([share, take(node)?]));
-        taken.map_err(|(scope, in_flight, limit)| LogError::Busy {
-            partition: partition(),
-            scope,
-            in_flight,
-            limit,
-            retry_after: BUSY_RETRY,
-        })
+        Ok([own.take(&partition, bytes)?, node.take(&partition, bytes)?])
     }
 
     /// Counts `bytes` as in flight even beyond the limits, for callers that have a limit of their own.
     pub(super) fn charge(&self, bytes: usize) -> [Permit; 2] {
-        self.budgets.each_ref().map(|(_, budget)| budget.charge(bytes as u64))
+        self.budgets.each_ref().map(|scoped| scoped.budget.charge(bytes as u64))
     }
 
     /// Queues a cursor change. `false`: the partition has stopped.
@@ -240,6 +251,7 @@ impl Partition {
             queued_at: core.opened.elapsed(),
         };
         core.appends.queue.send(job).map_err(|_| LogError::Stopped(format!("{} has stopped", core.name())))?;
+
         Ok(core.await_answer(answer))
     }
 }
@@ -260,7 +272,7 @@ pub(crate) fn check_key_placement(
 }
 
 impl Core {
-    /// `None` for the topics of the nodes, whose appends are not counted.
+    /// `None` for internal topics, whose appends are not counted.
     fn append_metrics(&self) -> Option<&AppendMetrics> {
         (!self.topic.starts_with('_')).then_some(&self.host.vitals.telemetry.appends)
     }
@@ -281,7 +293,7 @@ impl Core {
         }
     }
 
-    /// Marks a batch that is about to be proposed, if it may be younger than the log time after it.
+    /// Marks the time of a batch as unconfirmed if the real time may be later than the log time after the batch. Call it before proposing.
     pub(super) fn mark_unconfirmed_time(&self, batch: Batch) -> Batch {
         let is_confirmed = self.host.vitals.time().confirms(batch.time().max(self.applied.time()));
         batch.with_time_confirmed(is_confirmed)
@@ -335,10 +347,12 @@ impl Core {
         if (self.applied.keys() as u64) < limits.keys {
             return Ok(());
         }
+
         let mut keys = records.iter().filter_map(|record| record.key.as_ref());
         if keys.all(|key| self.applied.last_of_key(&digest_of(key)).is_some()) {
             return Ok(());
         }
+
         Err(LogError::TooMany { what: "keys", partition: self.name(), limit: limits.keys })
     }
 
@@ -353,15 +367,17 @@ impl Core {
         let Some(node) = here.or_else(|| vitals.low_majority(&self.voters).filter(|_| !is_map)) else {
             return self.stall_reason().map_or(Ok(()), |why| Err(LogError::Unavailable(why)));
         };
+
         if self.raft.as_leader().is_err() {
             return Ok(());
         }
+
         let room =
             here.map(|_| vitals.disk_space()).map(|DiskSpace { free, resume, .. }| FreeSpace { free, needed: resume });
         Err(LogError::Full { node, partition: self.name(), room, retry_after: FULL_RETRY })
     }
 
-    /// As [`Core::check_accepts_appends`], for what consumers need to go on. It may use the headroom of a low disk.
+    /// As [`Core::check_accepts_appends`], for the writes that consumers need to make progress. These may use the headroom of a low disk.
     pub(super) fn check_accepts_bookkeeping(&self) -> Result<(), LogError> {
         match self.check_accepts_appends() {
             Err(LogError::Full { .. }) if self.host.vitals.has_headroom() => Ok(()),

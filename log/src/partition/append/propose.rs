@@ -30,7 +30,7 @@ const BATCH_TARGET: usize = 512 << 10;
 /// Cursor changes in one batch, at most.
 const CURSOR_CHANGES: usize = 4096;
 
-/// Starts the two tasks of a partition: the proposer, and the one that answers. They end when the partition is dropped.
+/// Starts the two tasks of a partition: the proposer, and the task that answers the callers. Both end when the partition is dropped.
 pub(in crate::partition) fn start(core: &Arc<Core>, queues: QueueReceivers) {
     let (sender, in_flight) = mpsc::channel(MAX_IN_FLIGHT);
     let sequencer = Arc::new(Mutex::new(Sequencer::default()));
@@ -55,13 +55,13 @@ struct Proposer {
 
 /// How to proceed with an append.
 enum Admission {
-    /// Propose it.
+    /// Propose the append.
     Next,
-    /// It was appended before. Answer as the first time.
+    /// The records were appended before. Answer as the first time.
     Duplicate,
-    /// Refuse it at once. The reason is final, so it is valid even if this leader has been deposed without knowing it.
+    /// Refuse the append at once. The reason is final, so it is valid even if this leader has been deposed without knowing it.
     Refused(LogError),
-    /// Refuse it, but only after a majority has confirmed this leader: a newer leader may have the records that are missing here.
+    /// Refuse the append, but only after a majority has confirmed this leader: a newer leader may have the records that are missing here.
     RefusedIfLeader(LogError),
 }
 

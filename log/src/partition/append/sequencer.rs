@@ -14,7 +14,7 @@ use std::collections::HashMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Sequencer {
-    /// The term in which all of them were proposed.
+    /// The term in which the appends and cursor changes were proposed.
     term: Term,
     producers: HashMap<ProducerId, ProducerState>,
     /// For each cursor, the number of its changes that may still be applied.
@@ -33,25 +33,25 @@ struct ProducerState {
 /// How an append relates to the earlier ones of its producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SequenceCheck {
-    /// The next one.
+    /// The append is the next one.
     Next,
-    /// Before the next one. The applied state answers it, once those in flight are settled.
+    /// The append is before the next one. The applied state answers it, once the appends in flight are settled.
     Duplicate,
-    /// Neither, so it would be rejected.
+    /// The append is neither the next one nor a duplicate, so the fold would reject it.
     Rejected(Rejection),
     /// The next one, but the producer has too many appends in flight, or a failed one is not settled yet.
     Busy,
 }
 
 impl Sequencer {
-    /// Forgets appends of other terms. Everything that is left of them is applied.
+    /// Forgets the appends of other terms. Those that were committed are applied by now.
     pub(super) fn start_term(&mut self, term: Term) {
         if self.term != term {
             *self = Sequencer { term, ..Sequencer::default() };
         }
     }
 
-    /// Compares an append with those in flight. Without any in flight, `applied` compares it with the applied state.
+    /// Compares an append with its producer's appends in flight. If there are none, `applied` compares it with the applied state.
     pub(super) fn check(
         &self,
         stamp: &ProducerStamp,
@@ -66,9 +66,11 @@ impl Sequencer {
                 Err(rejection) => SequenceCheck::Rejected(rejection),
             };
         };
+
         if epoch < state.epoch {
             return SequenceCheck::Rejected(Rejection::Epoch { current: state.epoch });
         }
+
         let next = if epoch == state.epoch { state.next } else { 0 };
         let out_of_sequence = SequenceCheck::Rejected(Rejection::Sequence { expected: stamp.wrapped(next) });
         match stamp.distance_from(next) {
@@ -86,7 +88,8 @@ impl Sequencer {
         let ProducerStamp { producer, epoch, sequence, .. } = *stamp;
         let idle = ProducerState { epoch, next: sequence, in_flight: 0, broken: false };
         let state = self.producers.entry(producer).or_insert(idle);
-        (state.epoch, state.next) = (epoch, stamp.wrapped(sequence).strict_add(records));
+        state.epoch = epoch;
+        state.next = stamp.wrapped(sequence).strict_add(records);
         state.in_flight += 1;
     }
 
@@ -96,6 +99,7 @@ impl Sequencer {
             return;
         }
         let Some(state) = self.producers.get_mut(producer) else { return };
+
         state.broken |= !accepted;
         state.in_flight -= 1;
         if state.in_flight == 0 {
@@ -113,7 +117,8 @@ impl Sequencer {
         *self.cursors.entry(name.to_owned()).or_default() += 1;
     }
 
-    /// Records that a change which was proposed in `term` is applied. One with an unknown outcome counts until the term ends.
+    /// Records that a change which was proposed in `term` is applied. A change with an unknown outcome stays in flight
+    /// until the term ends.
     pub(super) fn note_cursor_applied(&mut self, term: Term, name: &str) {
         match self.cursors.get_mut(name).filter(|_| term == self.term) {
             Some(1) => drop(self.cursors.remove(name)),

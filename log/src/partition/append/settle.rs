@@ -97,13 +97,16 @@ fn update_sequencer(sequencer: &Mutex<Sequencer>, term: Term, jobs: &[AppendJob]
 
 impl Core {
     fn answer_appends(&self, jobs: Vec<AppendJob>, outcome: Result<ApplyResult, LogError>, term: Term) {
-        let ApplyResult { base, time, verdict, .. } = match outcome {
+        let ApplyResult { base, end, time, verdict } = match outcome {
             Ok(applied) => applied,
             Err(error) => return refuse(jobs, &error),
         };
 
         match verdict {
             Verdict::Accepted => {
+                let records: u64 = jobs.iter().map(|job| u64::from(job.count)).sum();
+                assert_eq!(base + records, end, "a batch of {records} records got the offsets {base}..{end}");
+
                 let partition = self.id.partition();
                 let mut first_offset = base;
                 for job in jobs {
@@ -170,6 +173,7 @@ impl Core {
                 return Err(self.rejection_error(Rejection::Sequence { expected }, &conditions));
             }
         }
+
         Ok(Ack { partition: self.id.partition(), first_offset, count, term: id.term, time: batch.time() })
     }
 
@@ -255,10 +259,10 @@ pub(in crate::partition) async fn await_outcome(core: &Core, term: Term, mut out
 }
 
 impl Core {
-    /// Whether this node still believes to lead in `term`, but no majority has answered it for a long time. Never true
+    /// Whether this node still considers itself the leader of `term`, but no majority has answered it for a long time. Never true
     /// for the only voter, which is a majority by itself.
     pub(in crate::partition) fn is_cut_off(&self, term: Term) -> bool {
         let limit = self.answer_limit();
-        self.unanswered_for().is_some_and(|(leads, time)| leads == term && time > limit)
+        self.unanswered().is_some_and(|unanswered| unanswered.term == term && unanswered.since.elapsed() > limit)
     }
 }

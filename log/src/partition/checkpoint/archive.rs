@@ -37,14 +37,14 @@ const READ_BYTES: u64 = 1 << 20;
 /// Maximum number of blocks that wait for a repair. Further ones are reported again by their next read.
 const MAX_DAMAGED: usize = 1024;
 
-/// Where the entries that a replica keeps begin. All zeros if it has its whole history.
+/// The beginning of the entries that a replica keeps. All zeros if the replica has its whole history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogStart {
-    /// It has all records from here on.
+    /// The replica has all records from here on.
     pub position: LogPosition,
     /// Size of the records before that position.
     pub record_bytes: u64,
-    /// It has all command batches from this Raft index on, also those without records.
+    /// The replica has all command batches from this Raft index on, also those without records.
     pub history: u64,
 }
 
@@ -103,7 +103,7 @@ impl ArchivedEntry {
         (Bytes::copy_from_slice(&self.id.index.to_be_bytes()), value.into())
     }
 
-    /// Adds its row to a block of an archive.
+    /// Adds the row of this entry to a block of an archive.
     pub(crate) fn add_to(&self, block: &mut Vec<u8>) {
         let (key, value) = self.encode();
         put_row(block, &key, &value);
@@ -112,6 +112,7 @@ impl ArchivedEntry {
     fn decode(key: &[u8], mut value: Bytes) -> io::Result<Self> {
         let index = key.try_into().map(u64::from_be_bytes).ok().filter(|_| value.len() >= ROW_HEADER);
         let index = index.ok_or_else(|| invalid("a row of an archive has the wrong length"))?;
+
         let id = LogId { term: value.get_u64_le(), index };
         let base = value.get_u64_le();
         let crc = value.get_u32_le();
@@ -141,6 +142,7 @@ impl Archive {
                 // The next read gets the error, if it needs that block.
                 _ => break,
             };
+
             bytes += entry.batch.bytes().len() as u64;
             entries.push(entry);
             if bytes >= max_bytes {
@@ -152,25 +154,32 @@ impl Archive {
 
     /// The Raft indexes of the entries that belong in a block. `end` is the index after the base.
     pub(crate) fn indexes_in(&self, block: usize, end: u64) -> Range<u64> {
-        let index = |key: &[u8]| key.try_into().map_or(end, u64::from_be_bytes);
-        let (first, next) = self.0.keys_around(block);
-        index(first)..next.map_or(end, index)
+        self.first_index_in(block).unwrap_or(end)..self.first_index_in(block + 1).unwrap_or(end)
     }
 
-    /// The position of a block in the file. `None` unless these are the bytes that it had.
+    /// The Raft index of the first entry in a block. `None`: there is no such block.
+    fn first_index_in(&self, block: usize) -> Option<u64> {
+        self.0.first_key(block)?.try_into().ok().map(u64::from_be_bytes)
+    }
+
+    /// The position of a block in the file. `None` unless `bytes` have the length and the checksum of that block.
     pub(crate) fn position_of(&self, block: usize, bytes: &[u8]) -> Option<u64> {
         self.0.position_of(block, bytes)
     }
 
-    /// Computes the damaged blocks from other archives of the partition. `None`: no archive has one of them. `base` is that of this one.
+    /// Computes the damaged blocks from other archives of the partition. `base` is the base of this archive. `None`: some damaged block
+    /// is in none of the other archives.
     pub(super) fn patches_from(&self, base: &CheckpointSummary, others: &[Archive]) -> Option<Vec<Patch>> {
-        let copy = |block: usize, other: &Archive| {
-            let entries = other.read(self.indexes_in(block, base.position().index), u64::MAX).ok()?;
-            let mut bytes = Vec::new();
-            entries.iter().filter(|entry| base.start.keeps(entry)).for_each(|entry| entry.add_to(&mut bytes));
-            Some(Patch { at: self.position_of(block, &bytes)?, bytes: bytes.into() })
-        };
-        self.0.damaged_blocks().map(|block| others.iter().find_map(|other| copy(block, other))).collect()
+        let damaged = self.0.damaged_blocks();
+        damaged.map(|block| others.iter().find_map(|other| self.compute_patch(base, block, other))).collect()
+    }
+
+    /// Computes one block of this archive from the entries of another archive.
+    fn compute_patch(&self, base: &CheckpointSummary, block: usize, other: &Archive) -> Option<Patch> {
+        let entries = other.read(self.indexes_in(block, base.position().index), u64::MAX).ok()?;
+        let mut bytes = Vec::new();
+        entries.iter().filter(|entry| base.start.keeps(entry)).for_each(|entry| entry.add_to(&mut bytes));
+        Some(Patch { at: self.position_of(block, &bytes)?, bytes: bytes.into() })
     }
 }
 
@@ -181,7 +190,7 @@ pub(super) struct Patch {
     pub bytes: Bytes,
 }
 
-/// A block of an archive that does not have its checksum.
+/// A block of an archive that does not match its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DamagedBlock {
     pub partition: PartitionId,
@@ -193,7 +202,7 @@ pub(crate) struct DamagedBlock {
 /// The blocks of a node's archives that wait for a repair.
 #[derive(Debug, Default)]
 pub(crate) struct ArchiveDamage {
-    /// Each with its description for people.
+    /// Each block with a description of its damage, for operators.
     blocks: Mutex<BTreeMap<DamagedBlock, String>>,
     found: Notify,
 }
@@ -212,12 +221,12 @@ impl ArchiveDamage {
         }
     }
 
-    /// The blocks that wait, with their descriptions.
+    /// The blocks that wait for a repair, with their descriptions.
     pub(crate) fn all(&self) -> Vec<(DamagedBlock, String)> {
         self.blocks().clone().into_iter().collect()
     }
 
-    /// Returns once a block waits.
+    /// Returns once a block waits for a repair.
     pub(crate) async fn found(&self) {
         while self.blocks().is_empty() {
             self.found.notified().await;
@@ -272,6 +281,7 @@ impl AcceptedEntries<'_> {
             if entry.kind != EntryKind::Batch || self.rejected.binary_search(&entry.id.index).is_ok() {
                 continue;
             }
+
             let batch = Batch::from_verified(entry.payload, entry.crc).map_err(invalid)?;
             let base = self.next.offset;
             let is_accepted = batch.conditions().end.is_none_or(|expected| expected == base);

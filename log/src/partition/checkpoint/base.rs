@@ -40,7 +40,7 @@ pub(crate) struct BaseImage {
     last: Option<pb::LogId>,
     state: Bytes,
     files: [Option<Table>; 2],
-    /// They replace damaged blocks of the archive.
+    /// Replacements for the damaged blocks of the archive.
     patches: Vec<Patch>,
 }
 
@@ -108,7 +108,7 @@ impl BaseImage {
 }
 
 impl Checkpoints {
-    /// Finds the base of a purged log. `restored` is the checkpoint that `applied` has.
+    /// Finds the base of a purged log. `restored` is the checkpoint that was installed in `applied`.
     pub(super) fn restore_base(
         &self,
         log: &PartitionLog,
@@ -116,6 +116,7 @@ impl Checkpoints {
         restored: Option<CheckpointSummary>,
     ) -> Result<(), RestoreError> {
         let (partition, Some(purged)) = (log.id(), log.purged()) else { return Ok(()) };
+
         let base = match restored.filter(|restored| restored.last == purged && restored.archive_bytes == 0) {
             Some(summary) => Ok(Base { summary, archive: None }),
             None => {
@@ -126,6 +127,7 @@ impl Checkpoints {
             Ok(halt) => RestoreError::Halt(halt),
             Err(error) => RestoreError::Io(error),
         })?;
+
         self.store.set_summary(partition, base.summary);
         self.store.set_base(partition, purged.index);
         applied.set_base(base);
@@ -145,7 +147,7 @@ impl Checkpoints {
         self.store.base_summary(partition)
     }
 
-    /// Verifies a checkpoint with all of its table, and keeps it from now on. Then the log may be purged up to it. One that does not verify
+    /// Verifies a checkpoint with all of its table, and keeps it from now on. Then the log may be purged up to it. A checkpoint that fails
     /// is never used again. With `start`, the entries from there up to the checkpoint are copied into its archive.
     pub(crate) async fn prepare_base(
         &self,
@@ -159,7 +161,7 @@ impl Checkpoints {
     }
 
     /// As [`Checkpoints::prepare_base`], for an applied entry without a checkpoint. Applies the base and the log to `scratch`,
-    /// which must be empty. If that is much, the result is at an earlier entry.
+    /// which must be empty. After [`REPLAY_BYTES`] the replay ends, so the result may be at an earlier entry.
     pub(crate) async fn replay_base(
         &self,
         log: &PartitionLog,
@@ -168,33 +170,22 @@ impl Checkpoints {
         index: u64,
         start: Option<LogStart>,
     ) -> io::Result<Base> {
+        assert_eq!(scratch.next_index(), 0, "the state for a replay has applied entries");
         log.flushed().await?;
-        let (partition, log) = (log.id(), log.clone());
+
+        let partition = log.id();
+        let log = log.clone();
         self.run_for(applied, move |store, applied| {
-            if let Some(base) = log.purged() {
-                let base = store.read(partition, base.index).map_err(io::Error::other)?;
-                let table = base.table.as_ref().map(|named| store.open_table(partition, named)).transpose();
-                let archive = store.open_archive(partition, &base).map_err(io::Error::other)?;
-                scratch.install(&base, table.map_err(io::Error::other)?, archive.as_ref()).map_err(io::Error::other)?;
-                scratch.forget_rejected_below(log.purged_durably().map_or(0, |purged| purged.index + 1));
-            }
-            let limit = scratch.progress().1 + REPLAY_BYTES;
-            while scratch.next_index() <= index && scratch.progress().1 < limit {
-                let next = scratch.next_index();
-                let entries = log.entries(next..index + 1, READ_BYTES)?;
-                if applied.is_closed() || entries.first().is_none_or(|first| first.id.index != next) {
-                    return Err(io::Error::other("the replica has stopped, or has got a snapshot"));
-                }
-                for entry in entries {
-                    scratch.apply_stored(entry).map_err(io::Error::other)?;
-                }
-            }
+            install_base(store, &log, &scratch)?;
+            replay_entries(&log, applied, &scratch, index)?;
             scratch.drop_forgotten_keys(applied, |entries| keys_in_conditions(&log, entries))?;
+
             let image = scratch.image().expect("it has a base or an entry");
-            let index = image.reached().0;
+            let index = image.reached().index;
             if !store.read_summaries(partition)?.iter().any(|at| at.last.index == index) {
                 store.write_replayed(partition, image).map_err(|error| writer::report(store, partition, error))?;
             }
+
             prepare_base(store, &log, applied, index, start)
         })
         .await
@@ -206,6 +197,7 @@ impl Checkpoints {
         let Some(base) = log.purged_durably().filter(|base| Some(base.index) > self.store.base(partition)) else {
             return Ok(());
         };
+
         self.run(move |store| {
             store.set_base(partition, base.index);
             store.remove_unneeded(partition);
@@ -308,7 +300,7 @@ impl Checkpoints {
     /// Makes a received snapshot the base and the state of a replica.
     ///
     /// After a crash before the log's frame is durable, the old log is still there, and the checkpoint is skipped because it is ahead of
-    /// it. After a later crash, both are there.
+    /// that log. After a later crash, both the new log and the checkpoint are there.
     pub(crate) async fn install(
         &self,
         log: &PartitionLog,
@@ -318,8 +310,10 @@ impl Checkpoints {
         let partition = log.id();
         let base = CheckpointSummary::of(&state);
         let hash = LogHash::try_from(&state.log_hash[..]).map_err(io::Error::other)?;
+
         applied.set_base(Base { summary: base, archive: archive.clone() });
         log.install(base.last, hash).await?;
+
         self.run_for(applied, move |store, applied| {
             store.set_base(partition, base.last.index);
             match applied.rebuilds_from(&state) {
@@ -337,6 +331,38 @@ impl Checkpoints {
     }
 }
 
+/// Installs the base of a log in `scratch`, if the log has one.
+fn install_base(store: &Store, log: &PartitionLog, scratch: &AppliedState) -> io::Result<()> {
+    let Some(purged) = log.purged() else { return Ok(()) };
+    let partition = log.id();
+
+    let base = store.read(partition, purged.index).map_err(io::Error::other)?;
+    let table = base.table.as_ref().map(|named| store.open_table(partition, named)).transpose();
+    let archive = store.open_archive(partition, &base).map_err(io::Error::other)?;
+
+    scratch.install(&base, table.map_err(io::Error::other)?, archive.as_ref()).map_err(io::Error::other)?;
+    scratch.forget_rejected_below(log.purged_durably().map_or(0, |purged| purged.index + 1));
+    Ok(())
+}
+
+/// Applies the log to `scratch`, up to the entry `last` or for [`REPLAY_BYTES`]. `applied` is the state of the running replica.
+fn replay_entries(log: &PartitionLog, applied: &AppliedState, scratch: &AppliedState, last: u64) -> io::Result<()> {
+    let limit = scratch.position().batch_bytes + REPLAY_BYTES;
+    while scratch.next_index() <= last && scratch.position().batch_bytes < limit {
+        let next = scratch.next_index();
+        let entries = log.entries(next..last + 1, READ_BYTES)?;
+        if applied.is_closed() || entries.first().is_none_or(|first| first.id.index != next) {
+            return Err(io::Error::other("the replica has stopped, or has got a snapshot"));
+        }
+
+        for entry in entries {
+            scratch.apply_stored(entry).map_err(io::Error::other)?;
+        }
+    }
+    Ok(())
+}
+
+/// The keys that the conditions of the batches in a range of entries name.
 fn keys_in_conditions(log: &PartitionLog, mut rest: Range<u64>) -> io::Result<BTreeSet<KeyDigest>> {
     let mut keys = BTreeSet::new();
     while !rest.is_empty() {
@@ -344,6 +370,7 @@ fn keys_in_conditions(log: &PartitionLog, mut rest: Range<u64>) -> io::Result<BT
         if entries.first().is_none_or(|first| first.id.index != rest.start) {
             return Err(io::Error::other("the replica has got a snapshot"));
         }
+
         rest.start += entries.len() as u64;
         for entry in entries.into_iter().filter(|entry| entry.kind == EntryKind::Batch) {
             let batch = Batch::from_verified(entry.payload, entry.crc).map_err(io::Error::other)?;
@@ -367,6 +394,7 @@ fn prepare_base(
     if state.archive.take().is_some() {
         store.rewrite(partition, &state).map_err(|error| writer::report(store, partition, error))?;
     }
+
     if let Some(start) = start {
         let stopped = || Err(io::Error::other("the replica has stopped"));
         let entries = kept_entries(log, applied.base_with_archive(), &state, start)?;
@@ -386,10 +414,11 @@ fn prepare_base(
 fn verify_for_base(store: &Store, log: &PartitionLog, index: u64) -> io::Result<pb::PartitionSnapshot> {
     let partition = log.id();
     let verified = match store.verify(partition, index) {
-        Ok(snapshot) => check_log(log, &snapshot)?.map(|()| snapshot),
+        Ok(snapshot) => check_log(log, &snapshot)?.map(|()| snapshot).map_err(ReadError::File),
         Err(ReadError::Io(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error),
     };
+
     verified.map_err(|why| {
         store.reject(partition, index);
         io::Error::new(io::ErrorKind::InvalidData, format!("{}: {why}", store.path(partition, index).display()))
@@ -400,13 +429,14 @@ fn open_base(store: &Store, partition: PartitionId, state: &pb::PartitionSnapsho
     Ok(Base { summary: CheckpointSummary::of(state), archive: store.open_archive(partition, state)? })
 }
 
-/// The reason to halt for a base that cannot be read. The error: the base may be intact, or can be repaired.
+/// The reason to halt for a base that cannot be read. Returns an error instead if the base may be intact, or can be repaired.
 fn lost_base(store: &Store, partition: PartitionId, index: u64, error: ReadError) -> io::Result<Halt> {
     let halt = match error {
         ReadError::Io(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         ReadError::ArchiveBlock(error) => return Err(error),
         _ => error.halt().unwrap_or(Halt::Corrupt),
     };
+
     let path = store.path(partition, index);
     Ok(halt(format!("{}: {error}; the log of partition {partition} begins after this checkpoint", path.display())))
 }
@@ -420,7 +450,7 @@ pub(crate) struct OfflineCheckpoints {
 impl OfflineCheckpoints {
     pub(crate) fn new(disk: &Arc<dyn Disk>, data_dir: &Path, owner: Owner) -> Self {
         let store = Store::new(disk.clone(), data_dir, owner, None);
-        // Reading a base reports the error, if one is needed.
+        // A failed listing is ignored here. If a base is needed, reading it reports the error.
         let names = disk.list(&store.dir).unwrap_or_default().iter().filter_map(|name| FileName::parse(name)).collect();
         OfflineCheckpoints { store, names }
     }

@@ -53,6 +53,7 @@ pub(crate) fn encode_header(owner: &Owner, partition: PartitionId, body: &[u8]) 
     head.extend(xxhash_rust::xxh3::xxh3_128(body).to_le_bytes());
     head.extend(crc32c::crc32c(&head).to_le_bytes());
     assert_eq!(head.len(), HEADER_LEN, "the length of the header is part of the format");
+
     for chunk in body.chunks(CHUNK) {
         head.extend(crc32c::crc32c(chunk).to_le_bytes());
     }
@@ -79,6 +80,7 @@ fn body_len(owner: &Owner, partition: PartitionId, header: &[u8; HEADER_LEN]) ->
         return Err(FileError::Newer(header[4]));
     }
     check_owner(owner, partition, header)?;
+
     let len = read_u64(header, 56);
     let chunk = read_u32(&header[64..68]);
     if len > MAX_BODY || chunk as usize != CHUNK || header[5..8] != [0; 3] || header[68..76] != [0; 8] {
@@ -102,11 +104,13 @@ pub(crate) fn decode_body(owner: &Owner, partition: PartitionId, file: &Bytes) -
     let Some((header, rest)) = file.split_first_chunk::<HEADER_LEN>() else {
         return damaged(format!("the file has only {} bytes, less than a header", file.len()));
     };
+
     let len = body_len(owner, partition, header)?;
     let table = table_len(len);
     if rest.len() != table + len {
         return damaged(format!("{} bytes follow the header, expected {}", rest.len(), table + len));
     }
+
     let body = file.slice(HEADER_LEN + table..);
     let chunks = rest[..table].chunks_exact(4).zip(body.chunks(CHUNK));
     if let Some(bad) = chunks.into_iter().position(|(crc, chunk)| crc32c::crc32c(chunk) != read_u32(crc)) {
@@ -115,6 +119,7 @@ pub(crate) fn decode_body(owner: &Owner, partition: PartitionId, file: &Bytes) -
     if header[76..92] != xxhash_rust::xxh3::xxh3_128(&body).to_le_bytes() {
         return damaged("the checksum of the whole body does not match, although those of all chunks do");
     }
+
     Ok(body)
 }
 
@@ -128,9 +133,11 @@ pub(super) fn check_owner(owner: &Owner, partition: PartitionId, header: &[u8]) 
             found.node, found.cluster, owner.node, owner.cluster
         )));
     }
+
     if found.incarnation != owner.incarnation {
         return Err(FileError::Foreign(format!("belongs to an earlier data directory of node {}", owner.node)));
     }
+
     let found = PartitionId(read_u64(header, 48));
     if found != partition {
         return Err(FileError::Foreign(format!("belongs to partition {found}, but its name says {partition}")));

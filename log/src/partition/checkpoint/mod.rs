@@ -109,11 +109,13 @@ impl Checkpoints {
         self.store.set_restored(log.id(), snapshot.as_ref());
         let restored = snapshot.as_ref().map(CheckpointSummary::of);
         self.restore_base(log, applied, restored)?;
+
         if is_rebuilt {
             tracing::info!(partition = %log.id(), "rebuilding the state from the log: its checkpoints are of another version");
-            // Otherwise a later start could make one of them the base.
+            // Otherwise a later start could make one of those checkpoints the base.
             self.store.remove_unneeded(log.id());
         }
+
         Ok(restored.map(|restored| restored.last))
     }
 
@@ -137,6 +139,7 @@ impl Checkpoints {
                 }
             }
         }
+
         match log.purged() {
             None => Ok(None),
             Some(purged) => Err(RestoreError::Halt(Halt::Corrupt(format!(
@@ -157,20 +160,30 @@ impl Checkpoints {
             Ok(snapshot) => snapshot,
             Err(error) => return Ok(Err(error)),
         };
+
         if let Err(why) = check_log(log, &snapshot)? {
-            return Ok(Err(FileError::Damaged(why).into()));
+            return Ok(Err(why.into()));
         }
+
         let is_base = log.purged().is_some_and(|base| base.index == index);
         if !is_base && applied.prefers_replay(&snapshot) {
             return Ok(Err(ReadError::OtherVersion));
         }
 
-        let install = || -> Result<(), ReadError> {
-            let table = snapshot.table.as_ref().map(|named| self.store.open_table(partition, named)).transpose()?;
-            let archive = if is_base { self.store.open_archive(partition, &snapshot)? } else { None };
-            Ok(applied.install(&snapshot, table, archive.as_ref())?)
-        };
-        Ok(install().map(|()| snapshot))
+        Ok(self.install_restored(partition, &snapshot, is_base, applied).map(|()| snapshot))
+    }
+
+    /// Opens the files that a checkpoint names, and installs the checkpoint in `applied`.
+    fn install_restored(
+        &self,
+        partition: PartitionId,
+        snapshot: &pb::PartitionSnapshot,
+        is_base: bool,
+        applied: &AppliedState,
+    ) -> Result<(), ReadError> {
+        let table = snapshot.table.as_ref().map(|named| self.store.open_table(partition, named)).transpose()?;
+        let archive = if is_base { self.store.open_archive(partition, snapshot)? } else { None };
+        Ok(applied.install(snapshot, table, archive.as_ref())?)
     }
 
     /// Writes a checkpoint from an image of the applied state. Applied entries may be committed by the other replicas alone, so this first
@@ -232,19 +245,21 @@ impl Checkpoints {
 }
 
 /// Checks that the log has the last entry of the checkpoint, with the same log hash. `Ok(Err(_))` tells why not.
-fn check_log(log: &PartitionLog, snapshot: &pb::PartitionSnapshot) -> io::Result<Result<(), String>> {
+fn check_log(log: &PartitionLog, snapshot: &pb::PartitionSnapshot) -> io::Result<Result<(), FileError>> {
     let last = snapshot.last.as_ref().map(log_id_from_wire).unwrap_or_default();
     let found = log.log_id(last.index);
     if found != Some(last) {
-        let (purged, end) = (log.purged(), log.last());
-        return Ok(Err(format!(
+        let purged = log.purged();
+        let end = log.last();
+        return Ok(file::damaged(format!(
             "it ends with entry {last}, but the log has {found:?} at this index (whole log: ({purged:?}, {end:?}])"
         )));
     }
+
     let hash = log.log_hash_at(last.index)?;
     Ok(match hash {
         Some(hash) if hash[..] == snapshot.log_hash[..] => Ok(()),
-        _ => Err(format!("the log hash after entry {last} is {hash:x?}, not {:x?}", snapshot.log_hash)),
+        _ => file::damaged(format!("the log hash after entry {last} is {hash:x?}, not {:x?}", snapshot.log_hash)),
     })
 }
 

@@ -47,6 +47,7 @@ impl FileName {
         let kind = [FileKind::Checkpoint, FileKind::Table, FileKind::Archive]
             .into_iter()
             .find(|kind| kind.extension() == extension)?;
+
         let (partition, index) = stem.split_once('-')?;
         let partition = PartitionId(u64::from_str_radix(partition, 16).ok()?);
         let found = FileName { kind, partition, index: index.parse().ok()? };
@@ -54,7 +55,7 @@ impl FileName {
     }
 
     pub(super) fn unfinished(path: &Path) -> PathBuf {
-        with(path, UNFINISHED)
+        with_suffix(path, UNFINISHED)
     }
 
     /// Whether this is a file that was not written completely.
@@ -63,7 +64,7 @@ impl FileName {
     }
 
     pub(super) fn set_aside(path: &Path) -> PathBuf {
-        with(path, ASIDE)
+        with_suffix(path, ASIDE)
     }
 
     /// Whether this is a file that could not be read and is kept as evidence.
@@ -72,7 +73,7 @@ impl FileName {
     }
 }
 
-fn with(path: &Path, suffix: &str) -> PathBuf {
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()

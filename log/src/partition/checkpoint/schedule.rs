@@ -6,7 +6,7 @@
 use super::Checkpoints;
 use crate::{
     id::PartitionId,
-    partition::AppliedState,
+    partition::{AppliedState, fold::ImageEnd},
     wal::{PartitionLog, Wal},
     world::{self, Instant},
 };
@@ -25,8 +25,9 @@ use std::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two checkpoints of one partition, including failed attempts.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
-/// Minimum pause after a checkpoint of any partition, and the pause as a multiple of the time that the checkpoint took.
+/// Minimum pause after a checkpoint of any partition.
 const PAUSE: Duration = Duration::from_millis(5);
+/// The pause after a checkpoint, as a multiple of the time that the checkpoint took.
 const IDLE_FACTOR: u32 = 9;
 /// Time for checkpoints on a clean stop. For partitions that get none, the next start has to apply more entries.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
@@ -68,10 +69,10 @@ struct WatchedPartition {
 
 impl WatchedPartition {
     fn since(&self, segment: u64) -> SinceCheckpoint {
-        let (last, bytes) = self.applied.progress();
+        let position = self.applied.position();
         SinceCheckpoint {
-            changed: last.map(|id| id.index) > self.index,
-            bytes: bytes.saturating_sub(self.bytes),
+            changed: position.last.map(|id| id.index) > self.index,
+            bytes: position.batch_bytes.saturating_sub(self.bytes),
             elapsed: self.at.elapsed(),
             sealed: segment > self.segment,
         }
@@ -112,11 +113,11 @@ impl Scheduler {
 
     /// Adds a partition whose applied state is that of its last checkpoint.
     pub(crate) fn watch(&self, applied: Arc<AppliedState>, log: PartitionLog) {
-        let (last, bytes) = applied.progress();
+        let position = applied.position();
         let segment = self.inner.wal.stats().segment;
         let at = Instant::now();
-        let index = last.map(|id| id.index);
-        let watched = WatchedPartition { index, bytes, segment, at, applied, log };
+        let index = position.last.map(|id| id.index);
+        let watched = WatchedPartition { index, bytes: position.batch_bytes, segment, at, applied, log };
         self.watched().insert(watched.log.id(), watched);
     }
 
@@ -132,6 +133,7 @@ impl Scheduler {
     /// Writes a last checkpoint of every changed partition, as far as time allows. The partitions must have stopped.
     pub(crate) async fn close(&self) {
         self.inner.closed.store(true, Ordering::Release);
+
         let changed: Vec<PartitionId> = {
             let segment = self.inner.wal.stats().segment;
             self.watched().iter().filter(|(_, watched)| watched.since(segment).changed).map(|(id, _)| *id).collect()
@@ -144,6 +146,7 @@ impl Scheduler {
         if world::timeout(SHUTDOWN_LIMIT, all).await.is_err() {
             tracing::info!("no time left for checkpoints; the next start applies more of the log instead");
         }
+
         self.inner.checkpoints.close().await;
         self.watched().clear();
     }
@@ -156,6 +159,7 @@ impl Scheduler {
             if self.inner.closed.load(Ordering::Acquire) {
                 return;
             }
+
             pause = match self.next_due(last) {
                 Some(partition) => {
                     let began = Instant::now();
@@ -173,9 +177,9 @@ impl Scheduler {
     fn next_due(&self, last: Option<PartitionId>) -> Option<PartitionId> {
         let segment = self.inner.wal.stats().segment;
         let watched = self.watched();
-        let behind = last.map_or(Bound::Unbounded, Bound::Excluded);
+        let after = last.map_or(Bound::Unbounded, Bound::Excluded);
         let upto = last.map_or(Bound::Excluded(PartitionId(0)), Bound::Included);
-        let mut circle = watched.range((behind, Bound::Unbounded)).chain(watched.range((Bound::Unbounded, upto)));
+        let mut circle = watched.range((after, Bound::Unbounded)).chain(watched.range((Bound::Unbounded, upto)));
         circle.find(|(_, watched)| self.inner.policy.is_due(&watched.since(segment))).map(|(id, _)| *id)
     }
 
@@ -186,22 +190,27 @@ impl Scheduler {
         else {
             return false;
         };
+
         let segment = self.inner.wal.stats().segment;
         let taken = self.take(&applied, &log).await;
         if let Err(error) = &taken {
             tracing::debug!(%partition, %error, "no checkpoint");
         }
+
         if let Some(watched) = self.watched().get_mut(&partition) {
             watched.at = Instant::now();
-            if let Ok((index, bytes)) = taken {
-                (watched.index, watched.bytes, watched.segment) = (Some(index), bytes, segment);
+            if let Ok(end) = &taken {
+                watched.index = Some(end.index);
+                watched.bytes = end.batch_bytes;
+                watched.segment = segment;
             }
         }
+
         taken.is_ok()
     }
 
-    /// Returns the index of the last entry in the checkpoint, and the total size of the batches up to it.
-    async fn take(&self, applied: &Arc<AppliedState>, log: &PartitionLog) -> io::Result<(u64, u64)> {
+    /// Writes a checkpoint of the current state, and returns where it ends.
+    async fn take(&self, applied: &Arc<AppliedState>, log: &PartitionLog) -> io::Result<ImageEnd> {
         let nothing = || io::Error::new(io::ErrorKind::NotFound, "no entry has been applied");
         let image = applied.image().ok_or_else(nothing)?;
         let reached = image.reached();

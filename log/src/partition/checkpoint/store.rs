@@ -101,20 +101,26 @@ struct PartitionFiles {
     unused: BTreeSet<u64>,
     /// The last checkpoint that was written, restored or installed.
     newest: Option<u64>,
-    /// The durable log begins after this checkpoint. Older ones are of no use.
+    /// The durable log begins after this checkpoint. Older checkpoints are of no use.
     base: Option<u64>,
-    /// The log may soon begin after this checkpoint. Those from the base up to it must stay.
+    /// The log may soon begin after this checkpoint. The checkpoints from the base up to it must stay.
     next_base: Option<u64>,
     /// A received checkpoint and its table, which must stay because they may be installed.
     received: Option<u64>,
     /// The table that the machine uses. Its next checkpoint may name it.
     table_in_use: Option<u64>,
-    /// Each transfer of the base to another node has a clone.
+    /// Each transfer of the base to another node holds a clone, so the reference count tells whether one is running.
     transfers: Arc<()>,
     /// All tables.
     tables: BTreeSet<u64>,
     /// All archives. Each has the index of its checkpoint.
     archives: BTreeSet<u64>,
+}
+
+/// Files that can be removed, by the index of their last entry.
+struct UnneededFiles {
+    checkpoints: BTreeSet<u64>,
+    tables: BTreeSet<u64>,
 }
 
 impl PartitionFiles {
@@ -131,23 +137,30 @@ impl PartitionFiles {
         self.table_in_use = summary.table;
     }
 
-    /// Drops the checkpoints that are not needed, and the tables that no other one names. Returns both. `all` are the checkpoints.
-    fn drop_unneeded(&mut self, all: &[CheckpointSummary]) -> (BTreeSet<u64>, BTreeSet<u64>) {
+    /// Drops the checkpoints that are not needed, and the tables that no kept checkpoint names. `all` are the usable checkpoints.
+    fn drop_unneeded(&mut self, all: &[CheckpointSummary]) -> UnneededFiles {
         let fixed_end = all.partition_point(|at| Some(at.last.index) <= self.base.max(self.next_base));
         let (fixed, later) = all.split_at(fixed_end);
         let mut kept = choose_kept(later, fixed.last().map_or(0, |at| at.log_bytes));
         kept.extend(fixed.iter().filter(|at| Some(at.last.index) >= self.base));
+
         let mut checkpoints = std::mem::take(&mut self.unused);
         checkpoints.extend(self.checkpoints.keys());
         self.checkpoints = kept.iter().map(|at| (at.last.index, Some(*at))).collect();
         checkpoints.retain(|index| !self.checkpoints.contains_key(index));
         self.unused.extend(self.received.and_then(|received| checkpoints.take(&received)));
+
         let is_named = |table: &u64| {
             [self.received, self.table_in_use].contains(&Some(*table)) || kept.iter().any(|at| at.table == Some(*table))
         };
         let (named, tables) = self.tables.iter().copied().partition(is_named);
         self.tables = named;
-        (checkpoints, tables)
+
+        UnneededFiles { checkpoints, tables }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.checkpoints.is_empty() && self.unused.is_empty() && self.tables.is_empty() && self.archives.is_empty()
     }
 
     /// Drops the archives that no checkpoint names, and returns them.
@@ -186,32 +199,35 @@ impl Store {
     /// Opens the folder, or creates it. Removes files that were not written completely.
     pub(crate) fn open(disk: Arc<dyn Disk>, data_dir: &Path, owner: Owner, halter: Halter) -> Result<Self, OpenError> {
         let store = Store::new(disk, data_dir, owner, Some(halter));
-        let Store { disk, dir, .. } = &store;
-        let open = || {
-            disk.create_dir_all(dir)?;
-            let mut files: BTreeMap<PartitionId, PartitionFiles> = BTreeMap::new();
-            for name in disk.list(dir)? {
-                match FileName::parse(&name) {
-                    Some(FileName { kind: FileKind::Checkpoint, partition, index }) => {
-                        files.entry(partition).or_default().checkpoints.insert(index, None);
-                    }
-                    Some(FileName { kind: FileKind::Table, partition, index }) => {
-                        files.entry(partition).or_default().tables.insert(index);
-                    }
-                    Some(FileName { kind: FileKind::Archive, partition, index }) => {
-                        files.entry(partition).or_default().archives.insert(index);
-                    }
-                    None if FileName::is_unfinished(&name) => disk.remove_file(&dir.join(&name))?,
-                    None if FileName::is_set_aside(&name) => {}
-                    None => tracing::warn!(folder = %dir.display(), name, "ignoring a file that is no checkpoint"),
-                }
-            }
-            Ok(files)
-        };
-        match open() {
+        match store.scan_folder() {
             Ok(files) => Ok(Store { files: Mutex::new(files), ..store }),
             Err(source) => Err(OpenError::Io { what: "cannot open", path: store.dir, source }),
         }
+    }
+
+    /// Creates the folder if needed, removes unfinished files, and returns the other files.
+    fn scan_folder(&self) -> io::Result<BTreeMap<PartitionId, PartitionFiles>> {
+        let Store { disk, dir, .. } = self;
+        disk.create_dir_all(dir)?;
+
+        let mut files: BTreeMap<PartitionId, PartitionFiles> = BTreeMap::new();
+        for name in disk.list(dir)? {
+            match FileName::parse(&name) {
+                Some(FileName { kind: FileKind::Checkpoint, partition, index }) => {
+                    files.entry(partition).or_default().checkpoints.insert(index, None);
+                }
+                Some(FileName { kind: FileKind::Table, partition, index }) => {
+                    files.entry(partition).or_default().tables.insert(index);
+                }
+                Some(FileName { kind: FileKind::Archive, partition, index }) => {
+                    files.entry(partition).or_default().archives.insert(index);
+                }
+                None if FileName::is_unfinished(&name) => disk.remove_file(&dir.join(&name))?,
+                None if FileName::is_set_aside(&name) => {}
+                None => tracing::warn!(folder = %dir.display(), name, "ignoring a file that is no checkpoint"),
+            }
+        }
+        Ok(files)
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<PartitionId, PartitionFiles>> {
@@ -243,8 +259,10 @@ impl Store {
         let mut files = self.files();
         let files = files.entry(partition).or_default();
         let restored = restored.map(CheckpointSummary::of);
+
         let skipped = files.checkpoints.split_off(&restored.map_or(0, |restored| restored.last.index));
         files.unused.extend(skipped.into_keys());
+
         files.newest = None;
         restored.into_iter().for_each(|restored| files.add_newest(restored));
     }
@@ -296,6 +314,7 @@ impl Store {
         let [.., fallback, _] = self.read_summaries(partition)?[..] else { return Ok(()) };
         let base = self.files().get(&partition).and_then(|files| files.base.max(files.next_base));
         let since = fallback.log_bytes.saturating_sub(self.base_summary(partition).map_or(0, |base| base.log_bytes));
+
         if Some(fallback.last.index) > base && fallback.bytes > since / MIN_LOG_RATIO {
             self.reject(partition, fallback.last.index);
             self.remove_unneeded(partition);
@@ -303,7 +322,7 @@ impl Store {
         Ok(())
     }
 
-    /// Never uses a checkpoint again.
+    /// Marks a checkpoint as unusable. It is removed with the unneeded ones.
     pub(crate) fn reject(&self, partition: PartitionId, index: u64) {
         let mut files = self.files();
         let files = files.entry(partition).or_default();
@@ -316,7 +335,7 @@ impl Store {
         self.files().get(&partition).map_or(Some(Vec::new()), |files| files.checkpoints.values().copied().collect())
     }
 
-    /// As [`Store::summaries`], but reads those that were not read yet. A start leaves them alone, to be quick.
+    /// As [`Store::summaries`], but reads the checkpoints that were not read yet. A start skips them, to be quick.
     pub(crate) fn read_summaries(&self, partition: PartitionId) -> io::Result<Vec<CheckpointSummary>> {
         let known = self.files().get(&partition).map(|files| files.checkpoints.clone()).unwrap_or_default();
         for (index, _) in known.into_iter().filter(|(_, summary)| summary.is_none()) {
@@ -354,11 +373,7 @@ impl Store {
 
     /// The partitions that have checkpoints.
     pub(crate) fn partitions(&self) -> Vec<PartitionId> {
-        let has_files = |files: &PartitionFiles| {
-            let others = [&files.unused, &files.tables, &files.archives];
-            !(files.checkpoints.is_empty() && others.into_iter().all(BTreeSet::is_empty))
-        };
-        self.files().iter().filter(|(_, files)| has_files(files)).map(|(partition, _)| *partition).collect()
+        self.files().iter().filter(|(_, files)| !files.is_empty()).map(|(partition, _)| *partition).collect()
     }
 
     /// Reads and verifies a checkpoint.
@@ -369,15 +384,18 @@ impl Store {
         if len >= file::HEADER_LEN as u64 {
             file.read_exact_at(0, &mut header)?;
         }
+
         // Checked before memory is allocated for the file.
         let expected = file::file_len(&self.owner, partition, &header)?;
         if len != expected {
             return Err(FileError::Damaged(format!("the file has {len} bytes, expected {expected}")).into());
         }
+
         let mut bytes = vec![0; len as usize];
         file.read_exact_at(0, &mut bytes)?;
         let body = file::decode_body(&self.owner, partition, &Bytes::from(bytes))?;
         let snapshot = decode_exact::<pb::PartitionSnapshot>(body).map_err(SnapshotError::from)?;
+
         let last = snapshot.last.as_ref().map(|last| last.index);
         if last != Some(index) {
             return Err(FileError::Damaged(format!("ends with entry {last:?}, but its name says {index}")).into());
@@ -445,6 +463,7 @@ impl Store {
     fn table(&self, partition: PartitionId, index: u64) -> Result<Table, table::OpenError> {
         let path = self.table_path(partition, index);
         let file = self.disk.open_read(&path)?;
+
         let disk = self.disk.clone();
         let dir = self.dir.clone();
         let halter = self.halter.clone();
@@ -457,6 +476,7 @@ impl Store {
             }
             halter.halt(reason);
         });
+
         Table::open(file, &self.owner, partition, index, failed)
     }
 
@@ -482,7 +502,7 @@ impl Store {
         })
     }
 
-    /// Writes an archive that begins at `start`, and the checkpoint again with its name. The checkpoint must not be the base yet.
+    /// Writes an archive that begins at `start`, and then rewrites the checkpoint to name it. The checkpoint must not be the base yet.
     pub(super) fn add_archive(
         &self,
         partition: PartitionId,
@@ -542,7 +562,7 @@ impl Store {
 
     /// Writes a checkpoint of a replayed state, which may be older than others. Removes nothing.
     pub(super) fn write_replayed(&self, partition: PartitionId, mut image: Image) -> Result<(), WriteError> {
-        let index = image.reached().0;
+        let index = image.reached().index;
         let has_table = self.files().entry(partition).or_default().tables.contains(&index);
         let table = match image.take_table() {
             TableImage::None => None,
@@ -555,6 +575,7 @@ impl Store {
             }
             TableImage::New(_, rows) => Some(self.write_table(partition, index, rows)?),
         };
+
         let snapshot = image.encode(table.map(|table| table.reference().clone()));
         self.write_checkpoint(partition, &snapshot)?;
         self.files().entry(partition).or_default().add(CheckpointSummary::of(&snapshot));
@@ -571,8 +592,10 @@ impl Store {
             let what = format!("the checkpoint has {} bytes, the limit is {}", body.len(), file::MAX_BODY);
             return Err(WriteError::Refused(io::Error::new(io::ErrorKind::FileTooLarge, what)));
         }
+
         let head = file::encode_header(&self.owner, partition, &body);
         self.write_file(&self.path(partition, index), |file| file.write_all_at(0, &[&head, &body]))?;
+
         let read_back = match self.read(partition, index) {
             Ok(found) if found == *snapshot => Ok(()),
             Ok(_) => Err(FileError::Damaged("the content differs from what was written".into()).into()),
@@ -633,7 +656,7 @@ impl Store {
         self.remove_unneeded(partition);
     }
 
-    /// Removes the checkpoints that neither a restart nor a purge needs, and the tables that no other one names.
+    /// Removes the checkpoints that neither a restart nor a purge needs, and the tables and archives that no kept checkpoint names.
     pub(crate) fn remove_unneeded(&self, partition: PartitionId) {
         let all = match self.read_summaries(partition) {
             Ok(all) => all,
@@ -641,7 +664,8 @@ impl Store {
                 return tracing::warn!(%partition, %error, "cannot read an old checkpoint, so none is removed");
             }
         };
-        let (checkpoints, tables) = self.files().entry(partition).or_default().drop_unneeded(&all);
+
+        let UnneededFiles { checkpoints, tables } = self.files().entry(partition).or_default().drop_unneeded(&all);
         self.remove(checkpoints.into_iter().map(|index| self.path(partition, index)));
         self.remove(tables.into_iter().map(|index| self.table_path(partition, index)));
 
@@ -654,12 +678,13 @@ impl Store {
         self.abort_transfer(partition);
         let checkpoints = self.candidates(partition);
         let Some(files) = self.files().remove(&partition) else { return };
+
         self.remove(checkpoints.into_iter().map(|index| self.path(partition, index)));
         self.remove(files.tables.into_iter().map(|index| self.table_path(partition, index)));
         self.remove(files.archives.into_iter().map(|index| self.archive_path(partition, index)));
     }
 
-    /// Deletes files. One that cannot be deleted, or returns after a power cut, does no harm, because the newest checkpoint is used.
+    /// Deletes files. A file that cannot be deleted, or reappears after a power cut, does no harm, because the newest checkpoint is used.
     fn remove(&self, paths: impl Iterator<Item = PathBuf>) {
         for path in paths {
             if let Err(error) = self.disk.remove_file(&path) {

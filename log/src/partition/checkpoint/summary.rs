@@ -10,13 +10,13 @@ use prost::Message as _;
 
 /// Old checkpoints of one partition that are kept, at most.
 const MAX_OLD: usize = 16;
-/// An old checkpoint is kept only if the log since the one before it is this many times as large as it.
+/// An old checkpoint is kept only if the log since the previous checkpoint is this many times as large as the checkpoint itself.
 pub(super) const MIN_LOG_RATIO: u64 = 16;
 
 /// The position and size of a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CheckpointSummary {
-    /// The last entry that it covers.
+    /// The last entry that the checkpoint covers.
     pub last: LogId,
     /// The applied offset after that entry.
     pub end: Offset,
@@ -26,15 +26,15 @@ pub(crate) struct CheckpointSummary {
     pub record_bytes: u64,
     pub bookkeeping_bytes: u64,
     pub eventless_bytes: u64,
-    /// Where the kept entries begin if it is the base: after it, or in its archive.
+    /// Where the kept entries begin if this checkpoint is the base: after it, or in its archive.
     pub start: LogStart,
     /// Size of its archive. 0: it has none.
     pub archive_bytes: u64,
-    /// The table that it names.
+    /// The table that the checkpoint names.
     pub(super) table: Option<u64>,
     /// Size of the checkpoint with its table.
     pub bytes: u64,
-    /// The same without its table.
+    /// Size of the checkpoint without its table.
     pub(super) body_bytes: u64,
 }
 
@@ -64,7 +64,7 @@ impl CheckpointSummary {
         }
     }
 
-    /// The position of the first entry after it.
+    /// The position of the first entry after the checkpoint.
     pub(crate) fn position(&self) -> LogPosition {
         LogPosition { offset: self.end, index: self.last.index + 1 }
     }
@@ -85,6 +85,7 @@ pub(super) fn choose_kept(all: &[CheckpointSummary], base_bytes: u64) -> Vec<Che
         }
     }
     kept.extend(newest);
+
     while kept.len() > MAX_OLD + newest.len() {
         let before = |at: usize| at.checked_sub(1).map_or(base_bytes, |before| kept[before].log_bytes);
         let distance_without = |at: &usize| kept[at + 1].log_bytes.saturating_sub(before(*at));
@@ -96,8 +97,8 @@ pub(super) fn choose_kept(all: &[CheckpointSummary], base_bytes: u64) -> Vec<Che
 
 /// The free space that lets all partitions purge again and again, given the checkpoints of each in ascending order.
 ///
-/// Each needs two copies of its state: the base and the newest checkpoint. One at a time needs a third, to replace one of them,
-/// and a copy of its archive.
+/// Each partition needs two copies of its state: the base and the newest checkpoint. One partition at a time needs a third copy,
+/// to replace one of the two, and a copy of its archive.
 pub(super) fn space_for_purges(partitions: impl IntoIterator<Item = Vec<CheckpointSummary>>) -> u64 {
     let mut missing = 0;
     let mut largest = 0;

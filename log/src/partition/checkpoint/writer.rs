@@ -19,6 +19,13 @@ pub(super) enum Job {
 
 type Work = Box<dyn FnOnce(&Store) + Send>;
 
+/// A table that was written for an image of a machine.
+struct NewTable {
+    /// The number of the image, from [`TableImage::New`].
+    freeze: u64,
+    table: Table,
+}
+
 /// Handles jobs until it is closed, or until all senders are dropped.
 pub(super) async fn run(store: Arc<Store>, mut jobs: mpsc::Receiver<Job>) {
     while let Some(job) = jobs.recv().await {
@@ -34,11 +41,15 @@ pub(super) async fn run(store: Arc<Store>, mut jobs: mpsc::Receiver<Job>) {
 
 /// Writes a checkpoint, unless there is a newer one. The machine learns when its rows are in a table.
 pub(super) fn save(store: &Store, partition: PartitionId, applied: &AppliedState, image: Image) -> io::Result<()> {
-    if Some(image.reached().0) <= store.newest(partition) {
+    if Some(image.reached().index) <= store.newest(partition) {
         return Ok(());
     }
-    let table = save_image(store, partition, image).map_err(|error| report(store, partition, error))?;
-    table.into_iter().for_each(|(freeze, table)| applied.table_written(freeze, table));
+
+    if let Some(NewTable { freeze, table }) =
+        save_image(store, partition, image).map_err(|error| report(store, partition, error))?
+    {
+        applied.table_written(freeze, table);
+    }
     Ok(())
 }
 
@@ -58,16 +69,19 @@ pub(super) fn report(store: &Store, partition: PartitionId, error: WriteError) -
     }
 }
 
-/// Writes the table first, because the checkpoint names it. Returns a new table with the number of its image.
-fn save_image(store: &Store, partition: PartitionId, mut image: Image) -> Result<Option<(u64, Table)>, WriteError> {
+/// Writes the table first, because the checkpoint names it. Returns the table if it is new.
+fn save_image(store: &Store, partition: PartitionId, mut image: Image) -> Result<Option<NewTable>, WriteError> {
     let (table, freeze) = match image.take_table() {
         TableImage::None => (None, None),
         TableImage::Unchanged(table) => (Some(table), None),
-        TableImage::New(freeze, rows) => (Some(store.write_table(partition, image.reached().0, rows)?), Some(freeze)),
+        TableImage::New(freeze, rows) => {
+            (Some(store.write_table(partition, image.reached().index, rows)?), Some(freeze))
+        }
     };
+
     let written = store.write(partition, &image.encode(table.as_ref().map(|table| table.reference().clone())));
     if let (Err(WriteError::Refused(_) | WriteError::ReadBack(_)), Some(table), Some(_)) = (&written, &table, freeze) {
         store.remove_table(partition, table.reference().index);
     }
-    written.map(|()| freeze.zip(table))
+    written.map(|()| freeze.zip(table).map(|(freeze, table)| NewTable { freeze, table }))
 }

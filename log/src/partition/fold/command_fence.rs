@@ -45,6 +45,7 @@ impl CommandFence {
         if decided.term != term || decided.sequence != next {
             return Err(Rejection::Fence { term, next });
         }
+
         let mut before: Option<PartitionId> = None;
         for (partition, read) in batch.sources() {
             let at = self.source_offset(partition);
@@ -60,7 +61,8 @@ impl CommandFence {
     /// Updates the state after a batch that passed [`CommandFence::check`].
     pub(super) fn accept(&mut self, batch: &Batch) {
         let Some(decided) = batch.command_header() else { return };
-        (self.term, self.count) = (decided.term, decided.sequence + 1);
+        self.term = decided.term;
+        self.count = decided.sequence + 1;
         self.sources.extend(batch.sources().map(|(partition, read)| (partition, read.end)));
     }
 

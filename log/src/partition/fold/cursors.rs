@@ -5,7 +5,7 @@ use corduroy_proto::{Cursor, Timestamp, v1 as pb};
 
 /// Cursors per partition, at most. Part of the format: all replicas must refuse the same changes.
 const MAX_CURSORS: usize = 100_000;
-/// The same for the bytes of all their metadata.
+/// Bytes of metadata of all cursors of a partition, at most. Also part of the format.
 const MAX_METADATA_BYTES: usize = 16 << 20;
 /// The highest fence that an acquisition gives. The session of its call needs room for two more numbers.
 const MAX_FENCE: u64 = u64::MAX - 2;
@@ -25,12 +25,12 @@ pub(crate) enum CursorVerdict {
     Beyond { end: Offset },
     /// The partition has the maximum number of cursors, or of bytes of their metadata.
     TooMany { what: &'static str, limit: usize },
-    /// The change was only a probe, and would have an effect. Or it is late: its call is over, or a later one has moved the cursor.
+    /// The change would have an effect, but was only a probe or is late: its call is over, or a later call has moved the cursor.
     NotApplied,
 }
 
 impl CursorVerdict {
-    /// What a session remembers of a change, in the place of an offset: 0 for a refusal, and otherwise one more than the fence.
+    /// The number that a session stores for a change instead of an offset: 0 for a refusal, and otherwise one more than the fence.
     pub(super) fn outcome(&self) -> u64 {
         match self {
             CursorVerdict::Changed(cursor) => cursor.fence.min(MAX_FENCE) + 1,
@@ -48,8 +48,8 @@ pub(super) struct Cursors {
 }
 
 impl Cursors {
-    /// The verdict of a change that leaves the cursors as they are: it is refused, or asks for what is so already. `None`: it has an
-    /// effect. `end` is that of the partition.
+    /// The verdict of a change that leaves the cursors as they are, because it is refused or asks for the current state. `None`: the
+    /// change has an effect. `end` is the end of the partition.
     pub(super) fn verdict_without_effect(&self, change: &CursorChange, end: Offset) -> Option<CursorVerdict> {
         let current = self.by_name.get(change.name());
         let creates = current.is_none() && matches!(change, CursorChange::Commit { .. } | CursorChange::Acquire { .. });
@@ -65,6 +65,7 @@ impl Cursors {
             let is_gone = current.is_none() && matches!(change, CursorChange::Delete { .. });
             return is_gone.then_some(CursorVerdict::Deleted);
         };
+
         let bytes_of_others = self.metadata_bytes.strict_sub(current.map_or(0, |current| current.metadata.len()));
         let is_owner = change.stamp().is_some_and(|stamp| stamp.is_owner);
         match current {
@@ -152,22 +153,26 @@ impl Cursors {
     }
 
     pub(super) fn encode(&self) -> Vec<pb::CursorState> {
-        let encode = |(name, cursor): (&String, &Cursor)| pb::CursorState {
-            name: name.clone(),
-            offset: cursor.offset,
-            fence: cursor.fence,
-            time: cursor.time.0,
-            metadata: cursor.metadata.to_string(),
-        };
-        self.by_name.iter().map(encode).collect()
+        self.by_name.iter().map(|(name, cursor)| encode_cursor(name, cursor)).collect()
     }
 
     pub(super) fn restore(encoded: &[pb::CursorState]) -> Self {
-        let cursor = |encoded: &pb::CursorState| {
-            let pb::CursorState { name, offset, fence, time, metadata } = encoded.clone();
-            (name, Cursor { offset, fence, time: Timestamp(time), metadata: metadata.into() })
-        };
-        let by_name: ShardedMap<_, _> = encoded.iter().map(cursor).collect();
+        let by_name: ShardedMap<_, _> = encoded.iter().cloned().map(decode_cursor).collect();
         Cursors { metadata_bytes: by_name.iter().map(|(_, cursor)| cursor.metadata.len()).sum(), by_name }
     }
+}
+
+fn encode_cursor(name: &str, cursor: &Cursor) -> pb::CursorState {
+    pb::CursorState {
+        name: name.to_owned(),
+        offset: cursor.offset,
+        fence: cursor.fence,
+        time: cursor.time.0,
+        metadata: cursor.metadata.to_string(),
+    }
+}
+
+fn decode_cursor(encoded: pb::CursorState) -> (String, Cursor) {
+    let pb::CursorState { name, offset, fence, time, metadata } = encoded;
+    (name, Cursor { offset, fence, time: Timestamp(time), metadata: metadata.into() })
 }

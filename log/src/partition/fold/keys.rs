@@ -1,6 +1,6 @@
 //! The key index: the offset of the last record with each key.
 //!
-//! A trim forgets keys at once, so all replicas give the same verdicts. Each one frees their memory later, in short steps.
+//! A trim forgets keys at once, so all replicas give the same verdicts. Each replica frees the memory of these keys later, in short steps.
 use super::{
     Rejection, SnapshotError,
     shards::{SHARDS, ShardedMap},
@@ -100,11 +100,13 @@ impl KeyIndex {
         if !keys.remainder().is_empty() {
             return Err(SnapshotError::Invalid("the key index has an incomplete entry"));
         }
-        let key = |mut key: &[u8]| {
-            let mut digest = KeyDigest::default();
-            key.copy_to_slice(&mut digest.0);
-            (digest, key.get_u64_le())
-        };
-        Ok(KeyIndex { last: keys.map(key).collect(), ..KeyIndex::default() })
+        Ok(KeyIndex { last: keys.map(decode_entry).collect(), ..KeyIndex::default() })
     }
+}
+
+/// Decodes a key and its offset from [`ENCODED`] bytes.
+fn decode_entry(mut encoded: &[u8]) -> (KeyDigest, Offset) {
+    let mut digest = KeyDigest::default();
+    encoded.copy_to_slice(&mut digest.0);
+    (digest, encoded.get_u64_le())
 }

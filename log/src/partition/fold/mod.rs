@@ -86,11 +86,11 @@ pub(crate) enum Verdict {
 /// Why a batch was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rejection {
-    /// It expects another end of the partition.
+    /// The batch expects another end of the partition.
     End { actual: Offset },
-    /// It expects another offset of the key's last record.
+    /// The batch expects another offset of the key's last record.
     Key { actual: Option<Offset> },
-    /// Its records were appended before, from offset `first` on. `None`: the offset is no longer known.
+    /// The records of the batch were appended before, from offset `first` on. `None`: the offset is no longer known.
     Duplicate { first: Option<Offset> },
     /// Earlier records of the producer are missing, or the producer was forgotten.
     Sequence { expected: u64 },
@@ -121,7 +121,7 @@ pub(crate) struct Fold {
     pub record_bytes: u64,
     /// Total size in bytes of the entries that no reader and no machine sees, with their headers: commits, refusals and elections.
     bookkeeping_bytes: u64,
-    /// The same for accepted command batches without records.
+    /// Total size in bytes of the accepted command batches without records, with their headers.
     eventless_bytes: u64,
     /// The last entry applied.
     pub last: Option<LogId>,
@@ -174,6 +174,7 @@ impl Fold {
         self.age = self.age_at(batch.time());
         self.time = self.time.max(batch.time());
         self.bytes += bytes;
+
         let verdict = match self.check(id.term, batch) {
             Ok(()) => self.accept(batch),
             Err(rejection) => {
@@ -210,6 +211,7 @@ impl Fold {
     /// those may fail as a result of the first attempt.
     pub(crate) fn check(&self, term: Term, batch: &Batch) -> Result<(), Rejection> {
         self.command_fence.check(term, batch)?;
+
         let Conditions { end, key, producer } = batch.conditions();
         if let Some(stamp) = producer {
             self.producers.check(stamp, batch.records().into(), self.age_at(batch.time()))?;
@@ -217,6 +219,7 @@ impl Fold {
         if end.is_some_and(|end| end != self.end) {
             return Err(Rejection::End { actual: self.end });
         }
+
         match (key, &self.keys) {
             (None, _) => Ok(()),
             (Some(expected), Some(keys)) => keys.check(expected),
@@ -229,6 +232,7 @@ impl Fold {
         let records = u64::from(batch.records());
         self.end += records;
         self.record_bytes += batch.record_bytes();
+
         if let Some(stamp) = &batch.conditions().producer {
             self.producers.append(stamp, records, base, self.age);
         }
@@ -236,9 +240,11 @@ impl Fold {
             keys.note(batch, base);
         }
         self.command_fence.accept(batch);
+
         if records > 0 || batch.command_header().is_some() {
             return Verdict::Accepted;
         }
+
         let verdicts = batch.cursor_changes().into_iter().map(|change| self.change_cursor_once(change)).collect();
         self.offset_index.trim(self.start);
         Verdict::Cursors(verdicts)
@@ -338,19 +344,15 @@ impl Fold {
         let hash = hash.map_err(|_| SnapshotError::Invalid("the log hash is missing"))?;
         let membership = snapshot.membership_id.as_ref().map(|id| (log_id_from_wire(id), snapshot.membership.clone()));
         decode_exact::<pb::Membership>(snapshot.membership.clone())?;
+
         if !snapshot.voids.is_sorted() {
             return Err(SnapshotError::Invalid("the rejected batches are not in order"));
         }
         if fold.start_offset > fold.end_offset {
             return Err(SnapshotError::Invalid("the start is after the end"));
         }
-        let command_batches = snapshot.decisions.as_ref().map_or(0, |decisions| decisions.count);
-        let totals = [last.index, fold.end_offset, fold.bytes, fold.record_bytes, fold.age, command_batches];
-        let since_mark = [fold.batches_since_mark, fold.bytes_since_mark];
-        let unread = [fold.bookkeeping_bytes, fold.eventless_bytes];
-        if totals.into_iter().chain(since_mark).chain(unread).any(|counter| counter > MAX_COUNTER) {
-            return Err(SnapshotError::Invalid("an index, offset or count is 2^63 or higher"));
-        }
+        check_counters(snapshot, fold, last.index)?;
+
         let end = TrimPoint {
             index: last.index,
             end: fold.end_offset,
@@ -381,6 +383,23 @@ impl Fold {
     }
 }
 
+/// Refuses a snapshot whose counters are so high that they could overflow.
+fn check_counters(
+    snapshot: &pb::PartitionSnapshot,
+    fold: &pb::PartitionFold,
+    last_index: u64,
+) -> Result<(), SnapshotError> {
+    let command_batches = snapshot.decisions.as_ref().map_or(0, |decisions| decisions.count);
+    let totals = [last_index, fold.end_offset, fold.bytes, fold.record_bytes, fold.age, command_batches];
+    let since_mark = [fold.batches_since_mark, fold.bytes_since_mark];
+    let unread = [fold.bookkeeping_bytes, fold.eventless_bytes];
+
+    if totals.into_iter().chain(since_mark).chain(unread).any(|counter| counter > MAX_COUNTER) {
+        return Err(SnapshotError::Invalid("an index, offset or count is 2^63 or higher"));
+    }
+    Ok(())
+}
+
 /// Size of a log up to this index whose batches have `batch_bytes`. The frame headers count, because they may be larger than the batches.
 pub(crate) fn log_bytes(index: u64, batch_bytes: u64) -> u64 {
     batch_bytes.saturating_add(index.saturating_mul(HEADER_LEN as u64))
@@ -408,10 +427,18 @@ pub(crate) struct FoldImage {
     rejected: Arc<Vec<u64>>,
 }
 
+/// Where an image of a partition ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ImageEnd {
+    /// Index of the last entry in the image.
+    pub index: u64,
+    /// Total size in bytes of all batches up to that entry.
+    pub batch_bytes: u64,
+}
+
 impl FoldImage {
-    /// Index of the last entry, and the total size in bytes of all batches up to it.
-    pub(crate) fn reached(&self) -> (u64, u64) {
-        (self.last.index, self.bytes)
+    pub(crate) fn reached(&self) -> ImageEnd {
+        ImageEnd { index: self.last.index, batch_bytes: self.bytes }
     }
 
     /// Encodes the fold. The state of the machine is left empty.
@@ -432,6 +459,7 @@ impl FoldImage {
             bytes_since_mark: self.offset_index.bytes,
             trim_points: self.trim_points.encode(),
         };
+
         pb::PartitionSnapshot {
             last: Some(log_id_to_wire(self.last)),
             log_hash: Bytes::copy_from_slice(&self.hash),

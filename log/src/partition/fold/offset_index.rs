@@ -35,10 +35,13 @@ impl OffsetIndex {
         let far = self.batches >= BATCHES_APART << self.thinned || self.bytes >= BYTES_APART << self.thinned;
         if far || self.positions.is_empty() {
             self.positions.push(position);
-            (self.batches, self.bytes) = (0, 0);
+            self.batches = 0;
+            self.bytes = 0;
         }
+
         self.batches += 1;
         self.bytes += bytes;
+
         if self.positions.len() > MAX_POSITIONS {
             self.thin();
         }
@@ -82,6 +85,7 @@ impl OffsetIndex {
     pub(super) fn restore(fold: &pb::PartitionFold) -> Result<Self, SnapshotError> {
         let position = |mark: &pb::OffsetMark| LogPosition { offset: mark.offset, index: mark.index };
         let positions: Vec<LogPosition> = fold.marks.iter().map(position).collect();
+
         let mut pairs = positions.windows(2);
         let disorder = pairs.find(|pair| pair[0].offset > pair[1].offset || pair[0].index >= pair[1].index);
         if let Some(pair) = disorder {
@@ -90,7 +94,12 @@ impl OffsetIndex {
         if fold.thinned > 40 {
             return Err(SnapshotError::Invalid("the offset index was thinned too often"));
         }
-        let (batches, bytes) = (fold.batches_since_mark, fold.bytes_since_mark);
-        Ok(OffsetIndex { positions, thinned: fold.thinned, batches, bytes })
+
+        Ok(OffsetIndex {
+            positions,
+            thinned: fold.thinned,
+            batches: fold.batches_since_mark,
+            bytes: fold.bytes_since_mark,
+        })
     }
 }

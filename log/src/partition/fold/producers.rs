@@ -29,17 +29,17 @@ const STEP_MICROS: u64 = 60 * 1_000_000;
 /// How long a producer is remembered after its last append, and repeated appends are recognized. Part of the format: all replicas must
 /// forget the same producers.
 const SESSION_MICROS: u64 = 24 * 3600 * 1_000_000;
-/// If there are too many producers, those idle for this long are forgotten earlier. It is one step, because a refusal writes no batch:
-/// a longer time might never pass.
+/// If there are too many producers, those idle for this long are forgotten earlier. This is one step of the age, because a refusal
+/// writes no batch: a longer time might never pass.
 const SILENT_MICROS: u64 = STEP_MICROS;
 /// Producers of one [`Owner`] in a partition, at most.
 pub(crate) const MAX_SESSIONS: usize = 16 << 10;
-/// The same for all owners together.
+/// Producers of all owners in a partition, at most.
 const MAX_ALL_SESSIONS: usize = 4 * MAX_SESSIONS;
 /// Runs of records per producer whose offsets are remembered. Also the limit of its appends in flight.
 pub(crate) const MAX_RUNS: usize = 128;
 
-/// The first bytes of a producer id. A node gives the producers of each principal the same ones.
+/// The first bytes of a producer id. A node gives all producers of one principal the same prefix.
 type Owner = [u8; 4];
 
 fn owner_of(producer: &ProducerId) -> Owner {
@@ -70,6 +70,14 @@ struct Run {
     offset: Offset,
 }
 
+impl Run {
+    /// The sequence number after the run. `None`: its sequence numbers or its offsets overflow.
+    fn next_sequence(&self) -> Option<u64> {
+        self.offset.checked_add(self.count)?;
+        self.sequence.checked_add(self.count)
+    }
+}
+
 impl Session {
     /// The offset of the first of these records, if it is still remembered.
     pub(crate) fn offset(&self, sequence: u64, records: u64) -> Option<Offset> {
@@ -97,7 +105,7 @@ impl Session {
 #[derive(Debug, Default)]
 pub(crate) struct Producers {
     sessions: ShardedMap<ProducerId, Session>,
-    /// To find the oldest session, of all and of each owner. Derived from `sessions`.
+    /// Indexes to find the oldest session, of all owners and of each one. Derived from `sessions`.
     by_age: ByAge,
     by_owner: BTreeMap<Owner, ByAge>,
 }
@@ -123,9 +131,11 @@ impl Producers {
             None if wraps => stamp.wrapped(stamp.sequence),
             _ => 0,
         };
+
         let out_of_sequence = Rejection::Sequence { expected: stamp.wrapped(next) };
         let sequence = u64::try_from(i128::from(next) + stamp.distance_from(next)).map_err(|_| out_of_sequence)?;
         let end = sequence.checked_add(records).ok_or(out_of_sequence)?;
+
         match session {
             _ if sequence == next => Ok(()),
             // Records before the first one were never appended. A producer takes a duplicate for a success.
@@ -147,7 +157,7 @@ impl Producers {
         own.or((self.by_age.len() >= MAX_ALL_SESSIONS).then_some(&self.by_age))?.first().copied()
     }
 
-    /// Counts the producers that are not silent. The others make room.
+    /// Counts only the producers that are not silent, because silent ones are displaced by new ones.
     pub(super) fn limit_usage(&self, now: Age) -> [LimitUsage; 2] {
         let active = |sessions: &ByAge| sessions.iter().rev().take_while(|(at, _)| !is_silent(*at, now)).count();
         let of_one = self.by_owner.values().map(active).max().unwrap_or_default();
@@ -252,18 +262,18 @@ pub(super) fn encode((producer, session): (&ProducerId, &Session)) -> pb::Produc
 }
 
 fn decode(encoded: &pb::ProducerSession) -> Result<(ProducerId, Session), SnapshotError> {
-    let missing = SnapshotError::Invalid("the session of a producer is inconsistent");
-    let Ok(producer) = <[u8; 16]>::try_from(&encoded.producer[..]) else { return Err(missing) };
+    let inconsistent = SnapshotError::Invalid("the session of a producer is inconsistent");
+    let Ok(producer) = <[u8; 16]>::try_from(&encoded.producer[..]) else { return Err(inconsistent) };
     let run = |run: &pb::ProducerRun| Run { sequence: run.sequence, count: run.count, offset: run.offset };
     let runs: Vec<Run> = encoded.runs.iter().map(run).collect();
-    let ends = |run: &Run| Some((run.sequence.checked_add(run.count)?, run.offset.checked_add(run.count)?));
-    let in_order = runs.windows(2).all(|pair| ends(&pair[0]).is_some_and(|(end, _)| end <= pair[1].sequence));
-    let last = runs.last().and_then(ends).is_none_or(|(end, _)| end != encoded.next);
-    if runs.len() > MAX_RUNS || !in_order || last || encoded.first >= encoded.next {
-        return Err(missing);
+
+    let are_in_order = runs.windows(2).all(|pair| pair[0].next_sequence().is_some_and(|next| next <= pair[1].sequence));
+    let ends_at_next = runs.last().and_then(Run::next_sequence) == Some(encoded.next);
+    if runs.len() > MAX_RUNS || !are_in_order || !ends_at_next || encoded.first >= encoded.next {
+        return Err(inconsistent);
     }
-    let epoch = encoded.epoch;
-    let next = encoded.next;
-    let at = Age(encoded.age);
-    Ok((ProducerId(producer), Session { epoch, first: encoded.first, next, at, runs }))
+
+    let session =
+        Session { epoch: encoded.epoch, first: encoded.first, next: encoded.next, at: Age(encoded.age), runs };
+    Ok((ProducerId(producer), session))
 }

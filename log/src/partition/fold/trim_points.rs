@@ -4,7 +4,7 @@
 //! and the further apart the older they are. Their number grows with the logarithm of the log's age and size.
 //!
 //! A batch whose time is unconfirmed may be younger than it says. Its point has no time until a confirmed batch follows, and then
-//! gets the time of that. So a clock that is behind never makes records old (R55).
+//! gets the time of that batch. So a clock that is behind never makes records old (R55).
 //!
 //! **Invariant**: two neighbours have one batch between them, or are close compared to the log after them.
 use super::SnapshotError;
@@ -13,7 +13,7 @@ use corduroy_proto::{Timestamp, v1 as pb};
 
 /// A retention by time deletes a record late by at most one part in this many, or by [`MIN_TIME_STEP`].
 const TIME_STEPS: u64 = 24;
-/// In microseconds.
+/// The shortest time step between trim points, in microseconds.
 const MIN_TIME_STEP: u64 = 1_000_000;
 /// A retention by size keeps too much by at most one part in this many, or by one batch.
 pub(crate) const SIZE_STEPS: u64 = 8;
@@ -38,6 +38,40 @@ pub(crate) struct TrimPoint {
     pub record_bytes: u64,
 }
 
+impl TrimPoint {
+    /// Whether no field is greater than that of a later point.
+    fn precedes(&self, later: &TrimPoint) -> bool {
+        self.index <= later.index
+            && self.end <= later.end
+            && self.time <= later.time
+            && self.log_bytes <= later.log_bytes
+            && self.record_bytes <= later.record_bytes
+    }
+
+    fn encode(&self) -> pb::TrimPoint {
+        let TrimPoint { index, end, time, log_bytes, record_bytes } = *self;
+        pb::TrimPoint { index, end_offset: end, time: time.0, log_bytes, record_bytes }
+    }
+
+    fn decode(encoded: &pb::TrimPoint) -> Self {
+        let pb::TrimPoint { index, end_offset, time, log_bytes, record_bytes } = *encoded;
+        TrimPoint { index, end: end_offset, time: Timestamp(time), log_bytes, record_bytes }
+    }
+}
+
+/// Whether two points are so close, compared to the log after them, that no point between them is needed. `now` is the log time at
+/// `newest`, confirmed or not.
+fn are_close(from: &TrimPoint, to: &TrimPoint, newest: &TrimPoint, now: Timestamp) -> bool {
+    let time_step = MIN_TIME_STEP.max(now.0.saturating_sub(to.time.0) / TIME_STEPS);
+    let is_close_in =
+        |size: fn(&TrimPoint) -> u64| size(to).strict_sub(size(from)) <= size(newest).strict_sub(size(to)) / SIZE_STEPS;
+
+    // Trims go by the size of the records, and purges by that of the log.
+    to.time.0.strict_sub(from.time.0) <= time_step
+        && is_close_in(|at| at.record_bytes)
+        && is_close_in(|at| at.log_bytes)
+}
+
 /// The trim points of a log, ascending. The last one is at its last batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TrimPoints(Vec<TrimPoint>);
@@ -47,7 +81,7 @@ impl TrimPoints {
         &self.0
     }
 
-    /// Adds the point after a batch, with its log time. `start` is that of the partition.
+    /// Adds the point after a batch, with its log time. `start` is the start of the partition.
     pub(super) fn push(&mut self, mut newest: TrimPoint, is_time_confirmed: bool, start: Offset) {
         let now = newest.time;
         if is_time_confirmed {
@@ -57,65 +91,39 @@ impl TrimPoints {
         }
         self.0.push(newest);
 
-        if !newest.index.is_multiple_of(THIN_EVERY) {
-            return;
+        if newest.index.is_multiple_of(THIN_EVERY) {
+            self.thin(newest, now, start);
         }
-        let are_close = |from: &TrimPoint, to: &TrimPoint| {
-            let time_step = MIN_TIME_STEP.max(now.0.saturating_sub(to.time.0) / TIME_STEPS);
-            let is_close_in = |size: fn(&TrimPoint) -> u64| {
-                size(to).strict_sub(size(from)) <= size(&newest).strict_sub(size(to)) / SIZE_STEPS
-            };
-            // Trims go by the size of the records, and purges by that of the log.
-            to.time.0.strict_sub(from.time.0) <= time_step
-                && is_close_in(|at| at.record_bytes)
-                && is_close_in(|at| at.log_bytes)
-        };
-        let mut kept = Vec::with_capacity(self.0.len());
+    }
+
+    /// Drops the points whose neighbours are close to each other. `newest` is the last point.
+    fn thin(&mut self, newest: TrimPoint, now: Timestamp, start: Offset) {
+        let mut kept: Vec<TrimPoint> = Vec::with_capacity(self.0.len());
         for (point, next) in self.0.iter().zip(&self.0[1..]) {
-            // Replicas purge up to this one.
+            // Replicas purge up to the point at the start.
             let is_at_start = (point.end..next.end).contains(&start);
-            if is_at_start || !kept.last().is_some_and(|before| are_close(before, next)) {
+            if is_at_start || !kept.last().is_some_and(|before| are_close(before, next, &newest, now)) {
                 kept.push(*point);
             }
         }
+
         kept.push(newest);
         self.0 = kept;
     }
 
-    /// Takes the time from the points that have this one, or a later one.
+    /// Marks the points with this time or a later one as unconfirmed.
     pub(super) fn unconfirm(&mut self, from: Timestamp) {
         self.0.iter_mut().rev().take_while(|point| point.time >= from).for_each(|point| point.time = UNCONFIRMED);
     }
 
     pub(super) fn encode(&self) -> Vec<pb::TrimPoint> {
-        let encode = |&TrimPoint { index, end, time, log_bytes, record_bytes }| pb::TrimPoint {
-            index,
-            end_offset: end,
-            time: time.0,
-            log_bytes,
-            record_bytes,
-        };
-        self.0.iter().map(encode).collect()
+        self.0.iter().map(TrimPoint::encode).collect()
     }
 
     /// `last` is the end of the log.
     pub(super) fn restore(encoded: &[pb::TrimPoint], last: TrimPoint) -> Result<Self, SnapshotError> {
-        let decode = |&pb::TrimPoint { index, end_offset, time, log_bytes, record_bytes }| TrimPoint {
-            index,
-            end: end_offset,
-            time: Timestamp(time),
-            log_bytes,
-            record_bytes,
-        };
-        let points: Vec<TrimPoint> = encoded.iter().map(decode).collect();
-        let ascend = |a: &&TrimPoint, b: &&TrimPoint| {
-            a.index <= b.index
-                && a.end <= b.end
-                && a.time <= b.time
-                && a.log_bytes <= b.log_bytes
-                && a.record_bytes <= b.record_bytes
-        };
-        match points.iter().chain([&last]).is_sorted_by(ascend) {
+        let points: Vec<TrimPoint> = encoded.iter().map(TrimPoint::decode).collect();
+        match points.iter().chain([&last]).is_sorted_by(|earlier, later| earlier.precedes(later)) {
             true => Ok(TrimPoints(points)),
             false => Err(SnapshotError::Invalid("the trim points are not in order")),
         }

@@ -31,6 +31,40 @@ const READ_RETRY: Duration = Duration::from_secs(5);
 /// How long a store must have worked until earlier failures are forgotten.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
+/// The view does not match a log, so its store must be discarded.
+pub(super) struct RebuildNeeded {
+    reason: RebuildReason,
+    why: String,
+}
+
+/// A partition with which the view cannot continue.
+struct StuckPartition {
+    id: PartitionId,
+    why: String,
+    /// When to try again. `None`: after the next start.
+    until: Option<Instant>,
+}
+
+impl FollowedPartition {
+    /// Whether the position of the view must be compared with the log of this partition.
+    fn needs_check(&self) -> bool {
+        match &self.stage {
+            Stage::Unknown | Stage::Early { .. } => true,
+            Stage::Stuck { until, .. } => until.is_some_and(|until| until <= Instant::now()),
+            Stage::At(progress) => self.source.is_purged(progress),
+        }
+    }
+
+    /// Whether the view has everything of this partition, or is stuck.
+    fn is_complete(&self) -> bool {
+        match &self.stage {
+            Stage::At(progress) => progress.built().is_some() && self.source.ready() <= progress.next(),
+            Stage::Stuck { .. } => true,
+            Stage::Unknown | Stage::Early { .. } => false,
+        }
+    }
+}
+
 impl Keeper {
     pub(super) fn reset_stages(&mut self) {
         self.followed.values_mut().for_each(|followed| followed.stage = Stage::Unknown);
@@ -45,28 +79,25 @@ impl Keeper {
             self.discard(RebuildReason::Oversized, "a new store frees the space of deleted records");
             return Next::More;
         }
+
         if let Some(gone) = self.deleted.first().copied()
             && let Err(error) = self.remove_partition(gone)
         {
             self.discard_failed(&error);
             return Next::More;
         }
-        if let Err((reason, why)) = self.check_partitions() {
+
+        if let Err(RebuildNeeded { reason, why }) = self.check_partitions() {
             self.discard(reason, &why);
             return Next::More;
         }
-        // Each step looks at all partitions. A read ends the pause.
-        let rounds = self.followed.len().div_ceil(IDLE_PER_ROUND).max(1) as u32;
-        let idle = match self.reads.is_empty() {
-            false => READ_POLL_INTERVAL,
-            true if self.view.indexes_states() => STATES_POLL_INTERVAL.max(POLL_INTERVAL * rounds),
-            true if self.unflushed_since.is_some() => POLL_INTERVAL,
-            true => POLL_INTERVAL * rounds,
-        };
+
+        let idle = self.idle_time();
         self.board.lock().paused = paused;
         if paused {
             return if self.deleted.is_empty() { Next::Idle(POLL_INTERVAL) } else { Next::More };
         }
+
         match self.process_entries() {
             Err(error) => {
                 self.discard_failed(&error);
@@ -90,17 +121,25 @@ impl Keeper {
         }
     }
 
-    /// Finds out for new partitions where the view continues. The error is a reason to rebuild the view.
-    pub(super) fn check_partitions(&mut self) -> Result<(), (RebuildReason, String)> {
-        let due = |followed: &FollowedPartition| match &followed.stage {
-            Stage::Unknown | Stage::Early { .. } => true,
-            Stage::Stuck { until, .. } => until.is_some_and(|until| until <= Instant::now()),
-            Stage::At(progress) => followed.source.is_purged(progress),
-        };
-        for (id, followed) in self.followed.iter_mut().filter(|(_, followed)| due(followed)) {
+    /// The pause after a step that found nothing to do. A read ends the pause.
+    fn idle_time(&self) -> Duration {
+        // Each step looks at all partitions.
+        let rounds = self.followed.len().div_ceil(IDLE_PER_ROUND).max(1) as u32;
+        match self.reads.is_empty() {
+            false => READ_POLL_INTERVAL,
+            true if self.view.indexes_states() => STATES_POLL_INTERVAL.max(POLL_INTERVAL * rounds),
+            true if self.unflushed_since.is_some() => POLL_INTERVAL,
+            true => POLL_INTERVAL * rounds,
+        }
+    }
+
+    /// Finds out for new partitions where the view continues.
+    pub(super) fn check_partitions(&mut self) -> Result<(), RebuildNeeded> {
+        for (id, followed) in self.followed.iter_mut().filter(|(_, followed)| followed.needs_check()) {
             if self.deleted.contains(id) {
                 continue;
             }
+
             let since = match followed.stage {
                 Stage::Early { since } => since,
                 _ => Instant::now(),
@@ -115,19 +154,20 @@ impl Keeper {
                 Ok(Some((PositionCheck::Early, _))) => {
                     let name = &followed.source.name;
                     let why = format!("the view was ahead of what is applied in {name} for {EARLY_TIMEOUT:?}");
-                    return Err((RebuildReason::AheadOfApplied, why));
+                    return Err(RebuildNeeded { reason: RebuildReason::AheadOfApplied, why });
                 }
                 // Only this partition begins again, at its base.
                 Ok(Some((PositionCheck::Rebuild(RebuildReason::BehindPurge, why), _))) => {
                     self.deleted.insert(*id);
                     (Stage::Unknown, Some(why))
                 }
-                Ok(Some((PositionCheck::Rebuild(reason, why), _))) => return Err((reason, why)),
+                Ok(Some((PositionCheck::Rebuild(reason, why), _))) => return Err(RebuildNeeded { reason, why }),
                 Err(error) => {
                     let until = Some(Instant::now() + READ_RETRY);
                     (Stage::Stuck { until, built: None }, Some(error.to_string()))
                 }
             };
+
             if let Some(slot) = self.board.lock().slots.get_mut(id) {
                 slot.trouble = trouble;
                 slot.stuck = matches!(stage, Stage::Stuck { .. });
@@ -148,26 +188,30 @@ impl Keeper {
         let mut stuck = Vec::new();
         let mut bytes = 0;
         let mut enough = false;
+
         {
             let Some(store) = self.store() else { return Ok(false) };
-            let behind = self.followed.range((Bound::Excluded(self.last_processed), Bound::Unbounded));
+            let after = self.followed.range((Bound::Excluded(self.last_processed), Bound::Unbounded));
             let upto = self.followed.range((Bound::Unbounded, Bound::Included(self.last_processed)));
-            for (id, FollowedPartition { source, stage, .. }) in behind.chain(upto) {
+            for (id, FollowedPartition { source, stage, .. }) in after.chain(upto) {
                 let Stage::At(from) = stage else { continue };
                 let ready = source.ready();
                 if ready <= from.next() && from.built().is_some() {
                     continue;
                 }
+
                 let mut progress = from.clone();
                 let left = STEP_BYTES.saturating_sub(bytes).max(1);
                 match source.process(&*self.view, store, &mut pending, &mut progress, left) {
                     Ok(taken) => bytes += taken,
                     Err(ViewError::Store(error)) => return Err(error),
                     Err(ViewError::Log(error)) => {
-                        stuck.push((*id, error.to_string(), Some(Instant::now() + READ_RETRY)))
+                        let until = Some(Instant::now() + READ_RETRY);
+                        stuck.push(StuckPartition { id: *id, why: error.to_string(), until });
                     }
-                    Err(ViewError::View(why)) => stuck.push((*id, why, None)),
+                    Err(ViewError::View(why)) => stuck.push(StuckPartition { id: *id, why, until: None }),
                 }
+
                 // A read ends before its limit, at the first entry that does not fit.
                 let has_more = from.next() < progress.next() && progress.next() < ready;
                 moved.push((*id, progress));
@@ -177,10 +221,12 @@ impl Keeper {
                 }
             }
         }
+
         let Some((last, _)) = moved.last() else { return Ok(false) };
         self.last_processed = *last;
         self.apply(pending, &moved)?;
-        for (id, why, until) in stuck {
+
+        for StuckPartition { id, why, until } in stuck {
             tracing::error!(view = self.view.name(), partition = %id, why, "the view cannot continue with a partition");
             self.mark_stuck(id, why, until);
         }
@@ -193,7 +239,8 @@ impl Keeper {
             followed.stage = Stage::Stuck { until, built };
         }
         if let Some(slot) = self.board.lock().slots.get_mut(&id) {
-            (slot.trouble, slot.stuck) = (Some(why), true);
+            slot.trouble = Some(why);
+            slot.stuck = true;
         }
     }
 
@@ -210,8 +257,10 @@ impl Keeper {
             Phase::Building { store } | Phase::Following { store, .. } => store.apply(changes)?,
             _ => return Ok(()),
         }
+
         self.unflushed_since.get_or_insert_with(Instant::now);
         self.positions.extend(positions);
+
         let mut board = self.board.lock();
         for (id, progress) in moved {
             if let Some(followed) = self.followed.get_mut(id) {
@@ -226,12 +275,7 @@ impl Keeper {
 
     /// Whether the view has everything of all partitions, except those that are stuck.
     pub(super) fn is_complete(&self) -> bool {
-        let whole = |followed: &FollowedPartition| match &followed.stage {
-            Stage::At(progress) => progress.built().is_some() && followed.source.ready() <= progress.next(),
-            Stage::Stuck { .. } => true,
-            Stage::Unknown | Stage::Early { .. } => false,
-        };
-        self.followed.values().all(whole)
+        self.followed.values().all(FollowedPartition::is_complete)
     }
 
     /// Deletes a part of the data of a partition, and at the end its position.
@@ -240,6 +284,7 @@ impl Keeper {
             self.deleted.remove(&partition);
             return Ok(());
         };
+
         let before = PendingChanges::default();
         let mut change = Change::new(store, &before, partition, self.view.trees());
         let reader = ViewReader::new(store, partition);
@@ -249,16 +294,19 @@ impl Keeper {
                 change.delete(tree, &key)?;
             }
         }
-        let (changes, sum) = change.finish();
+
+        let changes = change.finish();
+        let sum = position.sum.wrapping_add(changes.sum);
         let mut pending = PendingChanges::default();
         changes.add_to(&mut pending);
         if !pending.is_empty() {
             // Without its hash the position matches no log, in case the partition returns before the rest is deleted.
-            let progress = Progress { sum: position.sum.wrapping_add(sum), hash: [0; 16], ..position.into() };
+            let progress = Progress { sum, hash: [0; 16], ..position.into() };
             self.apply(pending, &[(partition, progress)])?;
             self.followed.entry(partition).and_modify(|followed| followed.stage = Stage::Unknown);
             return Ok(());
         }
+
         let gone = StoreChange { tree: POSITIONS, key: partition_key(partition, &[]), value: None };
         if let Phase::Building { store } | Phase::Following { store, .. } = &mut self.phase {
             store.apply(vec![gone])?;
@@ -276,9 +324,11 @@ impl Keeper {
         {
             self.backoff = None;
         }
+
         if self.unflushed_since.is_none_or(|since| since.elapsed() < FLUSH_INTERVAL) {
             return;
         }
+
         self.unflushed_since = None;
         let flushed = match &mut self.phase {
             Phase::Building { store } | Phase::Following { store, .. } => store.flush(),
@@ -304,6 +354,7 @@ fn start_position(
         };
         return Ok(start.map(|start| (PositionCheck::Matches, start)));
     };
+
     let check = match version {
         Some(version) if version != position.state_progress.version => {
             let why = format!("the index keys of {} were written by another build", source.name);

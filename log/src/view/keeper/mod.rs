@@ -7,7 +7,7 @@
 //!    └──────────────────────── a store exists ────────────────────────▲
 //! ```
 //!
-//! It works in small steps and handles requests between them.
+//! The task works in small steps and handles requests between them.
 mod follow;
 mod stores;
 mod sweep;
@@ -35,7 +35,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// How often the task checks for new entries.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The same while a read is waiting.
+/// How often the task checks for new entries while a read is waiting.
 const READ_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A read that waits for the view.
@@ -44,6 +44,13 @@ pub(super) trait PendingRead: Send {
     fn is_abandoned(&self) -> bool;
     /// Reads and sends the result to the caller. Returns an error of the store.
     fn run(self: Box<Self>, reader: &ViewReader<'_>) -> Result<(), StoreError>;
+}
+
+/// A read that waits until the view has everything of a partition below `upto`.
+struct QueuedRead {
+    partition: PartitionId,
+    upto: Offset,
+    reading: Box<dyn PendingRead>,
 }
 
 /// Whether a partition was deleted.
@@ -127,13 +134,13 @@ pub(super) struct Keeper {
     followed: BTreeMap<PartitionId, FollowedPartition>,
     /// The partition that was processed last.
     last_processed: PartitionId,
-    reads: Vec<(PartitionId, Offset, Box<dyn PendingRead>)>,
+    reads: Vec<QueuedRead>,
     is_deleted: Option<IsDeleted>,
     deleted: BTreeSet<PartitionId>,
     sweep: Option<sweep::Sweep>,
     /// The most bytes of indexes that this store has had at once.
     peak_bytes: u64,
-    /// Since when a new store would save enough.
+    /// Since when a new store would save enough space.
     shrunk_since: Option<Instant>,
     /// Whether a partition has left this store since it was opened.
     has_lost_partition: bool,
@@ -190,15 +197,18 @@ impl Keeper {
                     Err(mpsc::error::TryRecvError::Disconnected) => return,
                 }
             }
+
             let began = Instant::now();
             let next = self.step();
             self.serve_reads();
+
             let pause = match next {
                 // Background work uses at most half of the time, so that the log has the rest.
                 Next::More if self.reads.is_empty() => began.elapsed(),
                 Next::More => Duration::ZERO,
                 Next::Idle(pause) => pause,
             };
+
             if pause.is_zero() {
                 raft::yield_now().await;
                 continue;
@@ -228,7 +238,8 @@ impl Keeper {
     fn handle(&mut self, request: Request) {
         match request {
             Request::Attach(source) => {
-                let (name, applied) = (source.name.clone(), source.applied.clone());
+                let name = source.name.clone();
+                let applied = source.applied.clone();
                 let slot = Slot { name, applied, built: 0, trouble: None, stuck: false };
                 self.board.lock().slots.insert(source.id, slot);
                 self.deleted.remove(&source.id);
@@ -242,7 +253,7 @@ impl Keeper {
                 self.is_deleted = Some(is_deleted);
                 self.find_deleted();
             }
-            Request::Read { partition, upto, reading } => self.reads.push((partition, upto, reading)),
+            Request::Read { partition, upto, reading } => self.reads.push(QueuedRead { partition, upto, reading }),
             Request::Close(done) => drop(done.send(())),
         }
     }
@@ -281,11 +292,13 @@ impl Keeper {
         if self.reads.is_empty() {
             return;
         }
+
         let mut failed = None;
-        for (partition, upto, reading) in std::mem::take(&mut self.reads) {
+        for QueuedRead { partition, upto, reading } in std::mem::take(&mut self.reads) {
             if reading.is_abandoned() || !self.followed.contains_key(&partition) {
                 continue;
             }
+
             let built = match self.followed.get(&partition).map(|followed| &followed.stage) {
                 Some(Stage::At(progress)) => progress.built(),
                 Some(Stage::Stuck { built, .. }) => *built,
@@ -293,9 +306,10 @@ impl Keeper {
             };
             match self.store().filter(|_| failed.is_none() && built.is_some_and(|built| built >= upto)) {
                 Some(store) => failed = reading.run(&ViewReader::new(store, partition)).err(),
-                None => self.reads.push((partition, upto, reading)),
+                None => self.reads.push(QueuedRead { partition, upto, reading }),
             }
         }
+
         if let Some(error) = failed {
             self.discard_failed(&error);
         }

@@ -33,21 +33,24 @@ impl Keeper {
             Ok(names) => names,
             Err(error) => return self.retry_later(&error.to_string()),
         };
+
         let prefix = format!("{}.", self.view.name());
-        let mut whole = Vec::new();
+        let mut complete = Vec::new();
         for name in names {
             let Some(suffix) = name.strip_prefix(&prefix) else { continue };
             let generation = suffix.split('.').next().and_then(|digits| digits.parse::<u64>().ok());
             self.generation = self.generation.max(generation.unwrap_or(0));
             match suffix.parse::<u64>() {
-                Ok(generation) => whole.push(generation),
+                Ok(generation) => complete.push(generation),
                 Err(_) => self.remove(&self.dir.join(&name)),
             }
         }
-        let newest = whole.iter().max().copied();
-        for older in whole.into_iter().filter(|generation| Some(*generation) != newest) {
+
+        let newest = complete.iter().max().copied();
+        for older in complete.into_iter().filter(|generation| Some(*generation) != newest) {
             self.remove(&self.dir.join(format!("{prefix}{older}")));
         }
+
         match newest {
             Some(generation) => {
                 self.path = self.dir.join(format!("{prefix}{generation}"));
@@ -82,6 +85,7 @@ impl Keeper {
         self.has_lost_partition = false;
         self.path = self.dir.join(format!("{}.{}.new", self.view.name(), self.generation));
         self.positions.clear();
+
         let created = self.views.create(&self.path, self.cache_bytes).and_then(|mut store| {
             store.apply(vec![format_change(self.view.version())])?;
             Ok(store)
@@ -105,6 +109,7 @@ impl Keeper {
                 let pairs = scan.pairs;
                 let Phase::Verifying { store, .. } = std::mem::replace(&mut self.phase, Phase::New) else { return };
                 tracing::debug!(view = self.view.name(), pairs, partitions = positions.len(), "verified");
+
                 self.positions = positions;
                 self.reset_stages();
                 self.find_deleted();
@@ -113,10 +118,11 @@ impl Keeper {
         }
     }
 
-    /// The new store is complete. It gets its final name, and is then opened and verified like any other.
+    /// Gives a complete new store its final name. The store is then opened and verified like any other.
     pub(super) fn publish(&mut self) {
         let Phase::Building { store } = std::mem::replace(&mut self.phase, Phase::New) else { return };
         self.unflushed_since = None;
+
         let to = self.dir.join(format!("{}.{}", self.view.name(), self.generation));
         let renamed = store.close().and_then(|()| self.views.rename(&self.path, &to));
         match renamed {
@@ -128,7 +134,7 @@ impl Keeper {
         }
     }
 
-    /// Discards the store after an error of it.
+    /// Discards the store after it has returned an error.
     pub(super) fn discard_failed(&mut self, error: &StoreError) {
         let reason = match error {
             StoreError::Failed(_) => RebuildReason::Failed,
@@ -141,12 +147,14 @@ impl Keeper {
     /// Discards the store and starts a rebuild.
     pub(super) fn discard(&mut self, reason: RebuildReason, why: &str) {
         self.record_rebuild(reason, why);
+
         // Threads of the old store may still write to its path, so a new store always gets another name.
         self.phase = Phase::New;
         self.unflushed_since = None;
         let bad = self.dir.join(format!("{}.{}.bad", self.view.name(), self.generation));
         let moved = self.views.rename(&self.path, &bad).map(|()| bad);
         self.remove(&moved.unwrap_or_else(|_| self.path.clone()));
+
         self.positions.clear();
         self.reset_stages();
         self.retry_later(why);

@@ -1,6 +1,6 @@
 //! Deletes the keys of trimmed records from a view, in small steps.
 //!
-//! A store reuses that space, but does not give it back. So one that has lost many keys is built again.
+//! A store reuses that space, but does not give it back. So a store that has lost many keys is built again.
 use super::{FollowedPartition, Keeper, Stage, follow::STEP_KEYS};
 use crate::{
     id::{Offset, PartitionId},
@@ -33,7 +33,8 @@ pub(super) struct Sweep {
 impl FollowedPartition {
     /// A sweep reads all keys, so it waits until a third of them can go.
     fn needs_sweep(&self) -> bool {
-        let (start, end) = (self.source.applied.start(), self.source.applied.end());
+        let start = self.source.applied.start();
+        let end = self.source.applied.end();
         matches!(self.stage, Stage::At(_)) && start > self.swept && start - self.swept >= end.saturating_sub(start) / 2
     }
 }
@@ -44,26 +45,24 @@ impl Keeper {
         let loses_partition =
             self.deleted.iter().any(|id| self.positions.contains_key(id) && !self.followed.contains_key(id));
         if self.view.trees_by_offset().is_empty() {
-            // What a partition takes in such a view is not known exactly.
+            // The space that a partition takes in such a view is not known exactly.
             self.has_lost_partition |= loses_partition;
             if is_low && self.has_lost_partition {
                 return true;
             }
         }
-        // The node starts or stops.
+
+        // A stored partition that is neither followed nor deleted means that the node is starting or stopping.
         let is_closed = |id| !self.followed.contains_key(id) && !self.deleted.contains(id);
         if self.positions.keys().any(is_closed) {
             return false;
         }
+
         let sources = || self.followed.values().map(|followed| &followed.source);
-        let size = |source: &ViewSource| match (source.state_of(&*self.view), &source.applied) {
-            (Some(state), _) => INDEX_PER_STATE * state.bytes(),
-            (None, _) if self.view.trees_by_offset().is_empty() => 0,
-            (None, applied) => applied.index_bytes(applied.trimmed().max(applied.log_start().position.offset)),
-        };
-        let bytes: u64 = sources().map(size).sum();
+        let bytes: u64 = sources().map(|source| self.estimate_bytes(source)).sum();
         self.peak_bytes = self.peak_bytes.max(bytes);
         let saved = self.peak_bytes - bytes;
+
         let logs = sources().filter(|_| !self.view.indexes_states());
         let cost = || bytes + logs.map(|source| source.applied.kept_bytes()).sum::<u64>() / 4;
         let has_shrunk = saved > self.wal.segment_bytes() && (is_low || saved > cost());
@@ -71,15 +70,26 @@ impl Keeper {
         self.shrunk_since.is_some_and(|since| is_low || loses_partition || since.elapsed() >= REUSE_TIME)
     }
 
+    /// Approximate bytes that a partition needs in this view. 0 if that is not known.
+    fn estimate_bytes(&self, source: &ViewSource) -> u64 {
+        let applied = &source.applied;
+        match source.state_of(&*self.view) {
+            Some(state) => INDEX_PER_STATE * state.bytes(),
+            None if self.view.trees_by_offset().is_empty() => 0,
+            None => applied.index_bytes(applied.trimmed().max(applied.log_start().position.offset)),
+        }
+    }
+
+    /// A new sweep of the first partition that needs one.
+    fn next_sweep(&self) -> Option<Sweep> {
+        let (&partition, followed) = self.followed.iter().find(|(_, followed)| followed.needs_sweep())?;
+        Some(Sweep { partition, start: followed.source.applied.start(), tree: 0, after: None })
+    }
+
     /// Does one step of a sweep. Returns whether there was anything to do.
     pub(super) fn sweep(&mut self) -> Result<bool, StoreError> {
         let trees = self.view.trees_by_offset();
-        let running = self.sweep.take();
-        let next = || {
-            let (&partition, followed) = self.followed.iter().find(|(_, followed)| followed.needs_sweep())?;
-            Some(Sweep { partition, start: followed.source.applied.start(), tree: 0, after: None })
-        };
-        let Some(sweep) = running.or_else(next) else { return Ok(false) };
+        let Some(sweep) = self.sweep.take().or_else(|| self.next_sweep()) else { return Ok(false) };
         let Sweep { partition, start, .. } = sweep;
         let Some(followed) = self.followed.get_mut(&partition) else { return Ok(true) };
         let (Stage::At(progress), Some(&tree)) = (&followed.stage, trees.get(sweep.tree)) else {
@@ -87,10 +97,12 @@ impl Keeper {
             return Ok(true);
         };
         let progress = progress.clone();
+
         let Some(store) = self.store() else { return Ok(false) };
         let from = sweep.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let reader = ViewReader::new(store, partition);
         let mut pairs = reader.range(tree, (from, Bound::Unbounded), Direction::Ascending, STEP_KEYS)?;
+
         let before = PendingChanges::default();
         let mut change = Change::new(store, &before, partition, self.view.trees());
         for (key, _) in &pairs {
@@ -98,12 +110,15 @@ impl Keeper {
                 change.delete(tree, key)?;
             }
         }
-        let (changes, sum) = change.finish();
+
+        let changes = change.finish();
+        let sum = progress.sum.wrapping_add(changes.sum);
         let mut pending = PendingChanges::default();
         changes.add_to(&mut pending);
         if !pending.is_empty() {
-            self.apply(pending, &[(partition, Progress { sum: progress.sum.wrapping_add(sum), ..progress })])?;
+            self.apply(pending, &[(partition, Progress { sum, ..progress })])?;
         }
+
         self.sweep = Some(match pairs.pop() {
             Some((last, _)) => Sweep { after: Some(last), ..sweep },
             None => Sweep { tree: sweep.tree + 1, after: None, ..sweep },

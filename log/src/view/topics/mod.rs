@@ -48,6 +48,13 @@ pub(crate) struct EntryPosition {
     pub base: Offset,
 }
 
+/// A batch that has records with a given key.
+pub(crate) struct KeyBatch {
+    /// Offset of the last record with that key in the batch.
+    pub last: Offset,
+    pub position: EntryPosition,
+}
+
 impl View for Topics {
     fn name(&self) -> &'static str {
         NAME
@@ -75,7 +82,7 @@ impl View for Topics {
     }
 }
 
-/// Batches without records count, too, because a search has to pass them.
+/// Adds the position of a batch to `times`, if one is due. Batches without records count, too, because a search has to pass them.
 fn put_time(input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError> {
     let time = input.time().0;
     let pace: Option<Pace> = change.get_as(PACE, &[])?;
@@ -89,6 +96,7 @@ fn put_time(input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreE
             Pace { time, bytes: 0 }
         }
     };
+
     pace.bytes += input.bytes();
     change.put_as(PACE, &[], &pace)
 }
@@ -122,19 +130,20 @@ pub(crate) fn position_before(reader: &ViewReader<'_>, time: Timestamp) -> Resul
 }
 
 /// The batches that have records with a key at offsets from `from` to `end` (exclusive), in order and at most `limit`.
-/// Each comes with the offset of its last such record.
 pub(crate) fn batches_of_key(
     reader: &ViewReader<'_>,
     key: &KeyDigest,
     from: Offset,
     end: Offset,
     limit: usize,
-) -> Result<Vec<(Offset, EntryPosition)>, StoreError> {
-    let (from, to) = (key_at(key, from), key_at(key, end));
+) -> Result<Vec<KeyBatch>, StoreError> {
+    let from = key_at(key, from);
+    let to = key_at(key, end);
     let pairs = reader.range(KEYS, (Bound::Included(&from), Bound::Excluded(&to)), Direction::Ascending, limit)?;
-    let position = |(key, value): &Pair| {
-        let (index, base) = reader.decode(KEYS, value)?;
-        Ok((last_number(KEYS, key)?, EntryPosition { index, base }))
-    };
-    pairs.iter().map(position).collect()
+    pairs.iter().map(|pair| decode_key_batch(reader, pair)).collect()
+}
+
+fn decode_key_batch(reader: &ViewReader<'_>, (key, value): &Pair) -> Result<KeyBatch, StoreError> {
+    let (index, base) = reader.decode(KEYS, value)?;
+    Ok(KeyBatch { last: last_number(KEYS, key)?, position: EntryPosition { index, base } })
 }

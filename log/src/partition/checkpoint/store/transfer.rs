@@ -71,6 +71,7 @@ impl Store {
             }
             None => Err(invalid(format!("unexpected chunk at byte {} of a snapshot", chunk.offset))),
         };
+
         let received = added.and_then(|transfer| {
             if transfer.expected.offset < snapshot_bytes(&transfer.expected) {
                 self.transfers().insert(partition, transfer);
@@ -78,6 +79,7 @@ impl Store {
             }
             self.complete(partition, applied, transfer).map(Some)
         });
+
         if received.is_err() {
             self.abort_transfer(partition);
         }
@@ -99,6 +101,7 @@ impl Store {
         } else {
             return Err(invalid(format!("the chunk at byte {offset} of a snapshot is too long")));
         }
+
         transfer.expected.offset += len;
         Ok(transfer)
     }
@@ -124,13 +127,7 @@ impl Store {
         transfer: Transfer,
     ) -> Result<ReceivedSnapshot, WriteError> {
         let index = transfer.index();
-        let refused = |error: SnapshotError| {
-            // It may be the only news of a later protocol version that this node ever gets.
-            if let Some(reason) = error.halt() {
-                self.halt(reason(format!("the leader of partition {partition} has sent a snapshot; {error}")));
-            }
-            invalid(error)
-        };
+        let refused = |error: SnapshotError| self.refuse_snapshot(partition, error);
         let state = decode_exact::<pb::PartitionSnapshot>(Bytes::from(transfer.state));
         let mut state = state.map_err(|error| refused(error.into()))?;
         if state.last != transfer.expected.last || self.newest(partition) >= Some(index) {
@@ -140,20 +137,15 @@ impl Store {
             )));
         }
 
-        let adopt = |file: Box<dyn DiskFile>, side: &Path, path: PathBuf| {
-            let header = table::header(&self.owner, partition, index);
-            file.write_all_at(0, &[&header]).and_then(|()| file.sync_all()).map_err(WriteError::of_unfinished)?;
-            self.rename(side, &path)
-        };
         let [table_side, archive_side] = self.transfer_paths(partition);
         let mut table = None;
         if let Some(file) = transfer.table {
-            adopt(file, &table_side, self.table_path(partition, index))?;
+            self.adopt_file(file, &table_side, &self.table_path(partition, index), partition, index)?;
             table = Some(self.read_table_back(partition, index)?);
         }
         let mut archive = None;
         if let Some(file) = transfer.archive {
-            adopt(file, &archive_side, self.archive_path(partition, index))?;
+            self.adopt_file(file, &archive_side, &self.archive_path(partition, index), partition, index)?;
             archive = Some(self.read_archive_back(partition, index)?);
         }
 
@@ -169,11 +161,35 @@ impl Store {
 
         applied.check(&state, table.as_ref()).map_err(refused)?;
         self.write_checkpoint(partition, &state)?;
+
         let mut files = self.files();
         let files = files.entry(partition).or_default();
         files.received = Some(index);
         files.unused.insert(index);
         Ok(ReceivedSnapshot { state, table, archive })
+    }
+
+    /// The error for a snapshot that cannot be used. Halts the node if the snapshot needs a later build.
+    fn refuse_snapshot(&self, partition: PartitionId, error: SnapshotError) -> WriteError {
+        // The snapshot may be the only sign of a later protocol version that this node ever gets.
+        if let Some(reason) = error.halt() {
+            self.halt(reason(format!("the leader of partition {partition} has sent a snapshot; {error}")));
+        }
+        invalid(error)
+    }
+
+    /// Replaces the sender's header of a received table or archive by this node's, syncs the file, and renames it from `side` to `path`.
+    fn adopt_file(
+        &self,
+        file: Box<dyn DiskFile>,
+        side: &Path,
+        path: &Path,
+        partition: PartitionId,
+        index: u64,
+    ) -> Result<(), WriteError> {
+        let header = table::header(&self.owner, partition, index);
+        file.write_all_at(0, &[&header]).and_then(|()| file.sync_all()).map_err(WriteError::of_unfinished)?;
+        self.rename(side, path)
     }
 
     /// Lets the files of the received snapshot be removed, unless it was installed.

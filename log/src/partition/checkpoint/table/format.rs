@@ -42,6 +42,7 @@ pub(super) fn check_header(
         return Err(FileError::Newer(header[4]));
     }
     check_owner(owner, partition, header)?;
+
     let found = read_u64(header, 56);
     if found != index || header[5..8] != [0; 3] {
         return damaged(format!("the table belongs to entry {found}, but its name says {index}"));
@@ -78,6 +79,7 @@ impl Footer {
         if footer[0..4] != END_MAGIC || crc != read_u32(&footer[FOOTER_LEN - 4..]) {
             return damaged("the checksum of the table's footer does not match");
         }
+
         let hash = u128::from_le_bytes(footer[28..44].try_into().expect("sixteen bytes"));
         let found =
             Footer { rows: read_u64(footer, 4), index_at: read_u64(footer, 12), index_len: read_u64(footer, 20), hash };
@@ -177,6 +179,7 @@ impl BlockIndex {
         if xxh3_128(&bytes) != footer.hash {
             return damaged("the checksum of the table's index does not match");
         }
+
         let wrong = || FileError::Damaged("the table's index is invalid, although its checksum matches".into());
         let mut index = BlockIndex::default();
         let mut at = HEADER_LEN as u64;
@@ -184,7 +187,8 @@ impl BlockIndex {
             if bytes.remaining() < 8 {
                 return Err(wrong());
             }
-            let (len, crc) = (bytes.get_u32_le(), bytes.get_u32_le());
+            let len = bytes.get_u32_le();
+            let crc = bytes.get_u32_le();
             let first = take_field(&mut bytes).ok_or_else(wrong)?;
             index.push(&first, at, len, crc);
             at += u64::from(len);
@@ -192,6 +196,7 @@ impl BlockIndex {
                 return Err(wrong());
             }
         }
+
         index.end(&take_field(&mut bytes).ok_or_else(wrong)?);
         if at != footer.index_at || !bytes.is_empty() {
             return Err(wrong());

@@ -74,15 +74,19 @@ impl Table {
         if len < (HEADER_LEN + FOOTER_LEN) as u64 {
             return Err(FileError::Damaged(format!("the file has only {len} bytes, less than an empty table")).into());
         }
+
         let mut header = [0; HEADER_LEN];
         file.read_exact_at(0, &mut header)?;
         format::check_header(owner, partition, index, &header)?;
+
         let mut footer = [0; FOOTER_LEN];
         file.read_exact_at(len - FOOTER_LEN as u64, &mut footer)?;
         let footer = Footer::decode(&footer, len)?;
+
         let mut encoded = vec![0; footer.index_len as usize];
         file.read_exact_at(footer.index_at, &mut encoded)?;
         let blocks = BlockIndex::decode(encoded.into(), &footer)?;
+
         let hash = Bytes::copy_from_slice(&footer.hash.to_le_bytes());
         let reference = TableRef { index, rows: footer.rows, bytes: len, hash };
         Ok(Table(Arc::new(TableInner { file, index: blocks, reference, failed })))
@@ -124,6 +128,7 @@ impl Table {
             }
             Ok(None)
         });
+
         found.unwrap_or_else(|error| {
             self.report_failure(block, error);
             None
@@ -168,24 +173,25 @@ impl Table {
         (0..self.0.index.blocks.len()).filter(|number| self.block(*number).is_err())
     }
 
-    /// The first key of a block, and that of the next one if there is one.
-    pub(super) fn keys_around(&self, block: usize) -> (&[u8], Option<&[u8]>) {
+    /// The first key of a block. `None`: there is no such block.
+    pub(super) fn first_key(&self, block: usize) -> Option<&[u8]> {
         let index = &self.0.index;
-        (index.first(block), (block + 1 < index.blocks.len()).then(|| index.first(block + 1)))
+        (block < index.blocks.len()).then(|| index.first(block))
     }
 
-    /// The position of a block in the file. `None` unless these are the bytes that it had.
+    /// The position of a block in the file. `None` unless `bytes` have the length and the checksum of that block.
     pub(super) fn position_of(&self, block: usize, bytes: &[u8]) -> Option<u64> {
         let block = &self.0.index.blocks[block];
         (bytes.len() == block.len as usize && crc32c::crc32c(bytes) == block.crc).then_some(block.at)
     }
 
-    /// Tells the owner of the table. Returns the error, for a caller that goes on.
+    /// Reports a block that cannot be read to the owner of the table. Returns the error, for a caller that continues.
     fn report_failure(&self, block: usize, error: OpenError) -> io::Error {
         let halt = match &error {
             OpenError::Io(_) => Halt::DiskFailed,
             OpenError::File(_) => Halt::Corrupt,
         };
+
         let index = self.0.reference.index;
         let what = format!("cannot read the table of the checkpoint at entry {index}: {error}");
         (self.0.failed)(block, halt(what.clone()));

@@ -19,26 +19,10 @@ pub(in super::super) fn write(
     index: u64,
     rows: impl Iterator<Item = (Bytes, Bytes)>,
 ) -> io::Result<()> {
-    let mut piece = header(owner, partition, index).to_vec();
-    let mut written = 0;
+    let mut writer = BlockWriter::new(file, &header(owner, partition, index));
     let mut count = 0;
-    let mut blocks = BlockIndex::default();
-    let mut block = Vec::with_capacity(2 * BLOCK);
-    let mut first = Bytes::new();
     let mut last = None::<Bytes>;
-    let mut close = |piece: &mut Vec<u8>, block: &mut Vec<u8>, first: &Bytes, written: &mut u64| {
-        blocks.add(first, *written + piece.len() as u64, block);
-        piece.append(block);
-        if piece.len() >= PIECE {
-            file.write_all_at(*written, &[piece])?;
-            *written += piece.len() as u64;
-            piece.clear();
-        }
-        match blocks.is_full() {
-            true => Err(io::Error::new(io::ErrorKind::FileTooLarge, "the table has too many keys for its index")),
-            false => Ok(()),
-        }
-    };
+
     for (key, value) in rows {
         if last.as_ref().is_some_and(|last| *last >= key) {
             return Err(io::Error::new(
@@ -46,23 +30,81 @@ pub(in super::super) fn write(
                 format!("the key of row {count} is not greater than that of the row before"),
             ));
         }
-        if block.is_empty() {
-            first = key.clone();
-        }
-        put_row(&mut block, &key, &value);
-        (count, last) = (count + 1, Some(key));
-        if block.len() >= BLOCK {
-            close(&mut piece, &mut block, &first, &mut written)?;
+        writer.add_row(&key, &value)?;
+        count += 1;
+        last = Some(key);
+    }
+
+    writer.finish(count, &last.unwrap_or_default())
+}
+
+/// Collects rows into blocks, and writes the blocks to a file in pieces of [`PIECE`] bytes.
+struct BlockWriter<'a> {
+    file: &'a dyn DiskFile,
+    /// Bytes that are in the file.
+    written: u64,
+    /// Bytes that are ready to be written after those.
+    piece: Vec<u8>,
+    index: BlockIndex,
+    /// The rows of the open block.
+    block: Vec<u8>,
+    /// The first key of the open block.
+    first: Bytes,
+}
+
+impl<'a> BlockWriter<'a> {
+    fn new(file: &'a dyn DiskFile, header: &[u8]) -> Self {
+        BlockWriter {
+            file,
+            written: 0,
+            piece: header.to_vec(),
+            index: BlockIndex::default(),
+            block: Vec::with_capacity(2 * BLOCK),
+            first: Bytes::new(),
         }
     }
-    if !block.is_empty() {
-        close(&mut piece, &mut block, &first, &mut written)?;
+
+    /// The position in the file after the closed blocks.
+    fn end(&self) -> u64 {
+        self.written + self.piece.len() as u64
     }
-    blocks.end(&last.unwrap_or_default());
-    let encoded = blocks.encode();
-    let index_at = written + piece.len() as u64;
-    let footer = Footer { rows: count, index_at, index_len: encoded.len() as u64, hash: xxh3_128(&encoded) };
-    file.write_all_at(written, &[&piece, &encoded, &footer.encode()])
+
+    fn add_row(&mut self, key: &Bytes, value: &[u8]) -> io::Result<()> {
+        if self.block.is_empty() {
+            self.first = key.clone();
+        }
+        put_row(&mut self.block, key, value);
+        if self.block.len() >= BLOCK { self.close_block() } else { Ok(()) }
+    }
+
+    fn close_block(&mut self) -> io::Result<()> {
+        let at = self.end();
+        self.index.add(&self.first, at, &self.block);
+        self.piece.append(&mut self.block);
+
+        if self.piece.len() >= PIECE {
+            self.file.write_all_at(self.written, &[&self.piece])?;
+            self.written += self.piece.len() as u64;
+            self.piece.clear();
+        }
+
+        match self.index.is_full() {
+            true => Err(io::Error::new(io::ErrorKind::FileTooLarge, "the table has too many keys for its index")),
+            false => Ok(()),
+        }
+    }
+
+    /// Writes the remaining rows, the index and the footer.
+    fn finish(mut self, rows: u64, last_key: &[u8]) -> io::Result<()> {
+        if !self.block.is_empty() {
+            self.close_block()?;
+        }
+        self.index.end(last_key);
+
+        let encoded = self.index.encode();
+        let footer = Footer { rows, index_at: self.end(), index_len: encoded.len() as u64, hash: xxh3_128(&encoded) };
+        self.file.write_all_at(self.written, &[&self.piece, &encoded, &footer.encode()])
+    }
 }
 
 /// Reads all blocks, and checks their checksums, the order of the keys and the number of rows.
@@ -70,15 +112,18 @@ pub(in super::super) fn verify(table: &Table) -> Result<(), OpenError> {
     let wrong = |what: &str| super::FileError::Damaged(what.into());
     let mut count = 0;
     let mut last = None::<Bytes>;
+
     for number in 0..table.0.index.blocks.len() {
         let mut block = table.block(number)?;
         while let Some((key, _)) = take_row(&mut block)? {
             if last.as_ref().is_some_and(|last| *last >= key) {
                 return Err(wrong("its rows are not in the order of their keys").into());
             }
-            (count, last) = (count + 1, Some(key));
+            count += 1;
+            last = Some(key);
         }
     }
+
     if count != table.rows() {
         return Err(wrong("its number of rows differs from that in the footer").into());
     }
