@@ -18,8 +18,8 @@ pub struct AccessGrant {
     pub rules: Vec<String>,
     /// Log time at which the grant expires. `None`: never.
     pub expires: Option<Timestamp>,
-    /// When the grant was created. It tells the grant from an earlier one with its name. A grant that a restore has revoked passes it on
-    /// to the next one with its name, because that is for the same holder.
+    /// When the grant was created. This distinguishes the grant from an earlier one with the same name. If a restore has revoked a
+    /// grant, the next grant with its name inherits this time, because it is for the same holder.
     pub created: Timestamp,
     /// The hashes of the tokens from before renewals, and when each expires.
     pub replaced: BTreeMap<[u8; 32], Timestamp>,
@@ -37,6 +37,11 @@ impl From<AccessGrant> for AccessGranted {
             replaced: replaced.collect(),
         }
     }
+}
+
+/// The hash and the expiry of a replaced token. `None`: the hash has the wrong length.
+fn parse_replaced(token: &ReplacedToken) -> Option<([u8; 32], Timestamp)> {
+    Some((token.hash[..].try_into().ok()?, Timestamp(token.expires)))
 }
 
 /// The grants of a cluster.
@@ -59,8 +64,8 @@ impl AccessGrants {
         if self.by_name.contains_key(&name) || self.names.contains_key(&token_hash) {
             return;
         }
-        let parse = |old: &ReplacedToken| Some((old.hash[..].try_into().ok()?, Timestamp(old.expires)));
-        let replaced = replaced.iter().filter_map(parse).collect();
+
+        let replaced = replaced.iter().filter_map(parse_replaced).collect();
         let created = self.restored.remove(&name).unwrap_or(Timestamp(created));
         self.insert(AccessGrant { name, token_hash, rules, expires: expires.map(Timestamp), created, replaced });
     }
@@ -70,15 +75,17 @@ impl AccessGrants {
         self.by_name.insert(grant.name.clone(), grant);
     }
 
-    /// Gives a grant another token. No token becomes valid for longer by this.
+    /// Gives a grant another token. A renewal never extends the validity of an earlier token.
     pub(crate) fn renew(&mut self, AccessRenewed { token_hash, expires, replaces, time }: AccessRenewed) {
         let (Ok(token_hash), Some(old)) = (<[u8; 32]>::try_from(&token_hash[..]), replaces) else { return };
         let found = self.by_name.values().find(|grant| grant.token_hash[..] == old.hash[..]);
         let Some(mut grant) = found.filter(|_| !self.names.contains_key(&token_hash)).cloned() else { return };
+
         let end = Timestamp(old.expires.min(expires.unwrap_or(u64::MAX)));
         grant.replaced.insert(grant.token_hash, grant.expires.unwrap_or(end));
         grant.replaced.values_mut().for_each(|expires| *expires = end.min(*expires));
         grant.replaced.retain(|_, expires| expires.0 > time);
+
         self.revoke(&grant.name);
         self.insert(AccessGrant { token_hash, expires: expires.map(Timestamp), ..grant });
     }

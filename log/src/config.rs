@@ -2,6 +2,7 @@
 use crate::{
     address::NodeAddress,
     calls::Calls,
+    error::OpenError,
     id::{ClusterId, NodeId},
     limits::{Limits, MAX_MEMBERS},
     partition::MachineFactory,
@@ -113,51 +114,72 @@ impl Config {
         Config { joined: Some(node), ..Config::new(dir, cluster, own.id, vec![own]) }
     }
 
-    /// Checks the configuration. The error says what is wrong.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Checks the configuration.
+    ///
+    /// # Errors
+    /// [`OpenError::Config`], which says what is wrong.
+    pub(crate) fn check(&self) -> Result<(), OpenError> {
+        self.check_nodes()?;
+        check_limits(&self.limits)?;
+        check_disk_timeouts(self.timing.disk)
+    }
+
+    fn check_nodes(&self) -> Result<(), OpenError> {
         let mut ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         if !ids.contains(&self.node) {
-            return Err(format!("node {} is not among the configured nodes {ids:?}", self.node));
+            return invalid(format!("node {} is not among the configured nodes {ids:?}", self.node));
         }
         if ids.contains(&0) {
-            return Err("node id 0 is invalid: ids start at 1".into());
+            return invalid("node id 0 is invalid: ids start at 1".into());
         }
         if ids.len() > MAX_MEMBERS {
-            return Err(format!("{} nodes are configured, and {MAX_MEMBERS} are the maximum", ids.len()));
+            return invalid(format!("{} nodes are configured, and {MAX_MEMBERS} are the maximum", ids.len()));
         }
+
         ids.sort_unstable();
         if let Some(twice) = ids.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!("node {} is configured twice", twice[0]));
-        }
-        let limits = &self.limits;
-        if limits.record_bytes >= limits.batch_bytes || limits.batch_bytes > limits.segment_bytes / 2 {
-            return Err(format!(
-                "limits: a record ({} bytes) must be smaller than a batch ({}), and a batch at most half a segment ({})",
-                limits.record_bytes, limits.batch_bytes, limits.segment_bytes
-            ));
-        }
-        // The thresholds for free space and for deleting files are multiples of it.
-        if limits.segment_bytes > 4 << 30 {
-            return Err(format!("limits: segment_bytes is {}, the maximum is 4 GiB", limits.segment_bytes));
-        }
-        if limits.node_in_flight_bytes < limits.in_flight_bytes {
-            return Err(format!(
-                "limits: node_in_flight_bytes ({}) must not be smaller than in_flight_bytes ({})",
-                limits.node_in_flight_bytes, limits.in_flight_bytes
-            ));
-        }
-        if limits.min_free_percent > 50 {
-            return Err(format!("limits: min_free_percent is {}, the maximum is 50", limits.min_free_percent));
-        }
-        let DiskTimeouts { overdue, stuck, failed } = self.timing.disk;
-        if overdue.is_zero() || overdue >= stuck || stuck >= failed {
-            return Err(format!(
-                "timing: a disk must be overdue ({overdue:?}) before it is stuck ({stuck:?}), and stuck before it has failed \
-                 ({failed:?})"
-            ));
+            return invalid(format!("node {} is configured twice", twice[0]));
         }
         Ok(())
     }
+}
+
+fn check_limits(limits: &Limits) -> Result<(), OpenError> {
+    if limits.record_bytes >= limits.batch_bytes || limits.batch_bytes > limits.segment_bytes / 2 {
+        return invalid(format!(
+            "limits: a record ({} bytes) must be smaller than a batch ({}), and a batch at most half a segment ({})",
+            limits.record_bytes, limits.batch_bytes, limits.segment_bytes
+        ));
+    }
+    // The thresholds for free space and for deleting files are multiples of the segment size.
+    if limits.segment_bytes > 4 << 30 {
+        return invalid(format!("limits: segment_bytes is {}, the maximum is 4 GiB", limits.segment_bytes));
+    }
+
+    if limits.node_in_flight_bytes < limits.in_flight_bytes {
+        return invalid(format!(
+            "limits: node_in_flight_bytes ({}) must not be smaller than in_flight_bytes ({})",
+            limits.node_in_flight_bytes, limits.in_flight_bytes
+        ));
+    }
+    if limits.min_free_percent > 50 {
+        return invalid(format!("limits: min_free_percent is {}, the maximum is 50", limits.min_free_percent));
+    }
+    Ok(())
+}
+
+fn check_disk_timeouts(DiskTimeouts { overdue, stuck, failed }: DiskTimeouts) -> Result<(), OpenError> {
+    if overdue.is_zero() || overdue >= stuck || stuck >= failed {
+        return invalid(format!(
+            "timing: a disk must be overdue ({overdue:?}) before it is stuck ({stuck:?}), and stuck before it has failed \
+             ({failed:?})"
+        ));
+    }
+    Ok(())
+}
+
+fn invalid(why: String) -> Result<(), OpenError> {
+    Err(OpenError::Config(why))
 }
 
 #[cfg(test)]
@@ -168,9 +190,9 @@ mod tests {
     fn segment_larger_than_4_gib_is_refused() {
         let mut config = Config::single("data");
         config.limits.segment_bytes = 4 << 30;
-        assert_eq!(config.check(), Ok(()));
+        config.check().unwrap();
 
         config.limits.segment_bytes = u64::MAX;
-        assert!(config.check().is_err_and(|why| why.contains("the maximum is 4 GiB")));
+        assert!(config.check().is_err_and(|error| error.to_string().contains("the maximum is 4 GiB")));
     }
 }

@@ -6,13 +6,13 @@ use prost::Message;
 /// Why an entry or a checkpoint cannot be used, although its checksums match.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ContentError {
-    /// No build writes this.
+    /// The content is malformed: no build writes it.
     #[error("{0}")]
     Invalid(String),
-    /// A newer build has written it. This one must halt with [`Halt::UnknownEntry`].
+    /// A newer build has written the content. This build must halt with [`Halt::UnknownEntry`].
     #[error("it has fields that this build does not know: run a newer build")]
     Unknown,
-    /// Another build of a service has written it, and this one cannot go on from there. The text says what to do.
+    /// Another build of a service has written the content, and this build cannot continue from it. The text says what to do.
     #[error("{0}")]
     Incompatible(String),
 }

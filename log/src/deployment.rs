@@ -4,14 +4,14 @@ use corduroy_proto::v1::ServiceBuild;
 /// The builds of a service on all nodes, running or not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Deployment {
-    /// In the order in which they came. If no node has the service any more, the last ones stay.
+    /// In the order in which nodes registered them. If no node has the service any more, the last ones stay.
     pub builds: Vec<ServiceBuild>,
-    /// How often a build has come with another state version.
+    /// How often a build with another state version was registered.
     pub state_changes: u64,
 }
 
 impl Deployment {
-    /// Takes the builds that the nodes have now.
+    /// Updates the list to the builds that the nodes have now.
     pub(crate) fn update(&mut self, current: &[&ServiceBuild]) {
         for build in current {
             if !self.builds.contains(build) {
@@ -32,7 +32,7 @@ impl Deployment {
         self.builds.iter().all(|build| build.state_version == state_version)
     }
 
-    /// Whether another build with the same state version was there first. If their states differ, that one is right.
+    /// Whether another build with the same state version was there first. If their states differ, the earlier build is right.
     pub fn is_canary(&self, build: &ServiceBuild) -> bool {
         let first = self.builds.iter().find(|other| other.state_version == build.state_version);
         first.is_some_and(|first| first.id != build.id)

@@ -109,12 +109,12 @@ pub async fn join(
     if let Some(member) = known.map_err(|why| JoinError::Refused(format!("{} {why}", dir.display())))? {
         return Ok(member);
     }
+
     let address = request.listen.clone().unwrap_or_else(|| request.address.peer.clone());
-    let incoming = env
-        .net
-        .listen(&address, ConnectionAudit::default())
-        .await
-        .map_err(|source| JoinError::Listen { address, source })?;
+    let incoming = env.net.listen(&address, ConnectionAudit::default()).await;
+    let incoming = incoming.map_err(|source| JoinError::Listen { address, source })?;
+
+    // The incarnation is saved before any member learns of it.
     let incarnation = saved.as_ref().and_then(incarnation).unwrap_or_else(|| env.rng.next_id());
     let node = NodeRegistered {
         id: 0,
@@ -125,11 +125,8 @@ pub async fn join(
         ..request.address.to_wire()
     };
     let cluster_id = bytes::Bytes::from(request.cluster.0.to_vec());
-    save(
-        disk.as_ref(),
-        dir,
-        &JoiningNode { cluster_id: cluster_id.clone(), node: Some(node.clone()), nodes: Vec::new() },
-    )?;
+    let joining = JoiningNode { cluster_id: cluster_id.clone(), node: Some(node.clone()), nodes: Vec::new() };
+    save(disk.as_ref(), dir, &joining)?;
 
     let question = pb::JoinRequest {
         protocol: PROTOCOL,
@@ -143,11 +140,9 @@ pub async fn join(
         Select2::First(answer) => answer?,
         Select2::Second(never) => match never {},
     };
-    save(
-        disk.as_ref(),
-        dir,
-        &JoiningNode { cluster_id, node: Some(NodeRegistered { id, ..node }), nodes: nodes.clone() },
-    )?;
+
+    let joined = JoiningNode { cluster_id, node: Some(NodeRegistered { id, ..node }), nodes: nodes.clone() };
+    save(disk.as_ref(), dir, &joined)?;
     Ok(JoinedNode { id, incarnation, nodes: addresses(nodes) })
 }
 
@@ -182,9 +177,10 @@ async fn ask_contacts(
                 Err(JoinFailure::Removed(why)) => return Err(OpenError::Halt(Halt::Removed(why)).into()),
                 Err(JoinFailure::OutdatedBuild(why)) => return Err(OpenError::Halt(Halt::UnknownEntry(why)).into()),
                 Err(JoinFailure::Undecided(why)) => undecided = Some(why),
-                Err(JoinFailure::NoAnswer(why)) => unreachable = why,
+                Err(JoinFailure::NoAnswer(error)) => unreachable = error.to_string(),
             }
         }
+
         if reported.is_none_or(|when| when.elapsed() >= REPORT_INTERVAL) {
             waiting(&undecided.unwrap_or_else(|| format!("none of {} answers ({unreachable})", contacts.join(", "))));
             reported = Some(Instant::now());
@@ -208,7 +204,7 @@ fn known_member(identity: Option<&Identity>, saved: Option<&JoiningNode>) -> Res
     }
 }
 
-/// The node of the file. `None`: it has no id yet.
+/// The node that the file describes. `None`: the node has no id yet.
 fn member(saved: &JoiningNode) -> Option<JoinedNode> {
     let id = saved.node.as_ref()?.id;
     let incarnation = incarnation(saved)?;
@@ -225,18 +221,23 @@ fn addresses(nodes: Vec<NodeRegistered>) -> Vec<NodeAddress> {
 
 /// Writes the file. Durable when this returns.
 fn save(disk: &dyn Disk, dir: &Path, node: &JoiningNode) -> Result<(), OpenError> {
-    let (path, side) = (dir.join(FILE), dir.join(SIDE_FILE));
-    let write = || {
-        if disk.exists(&side)? {
-            disk.remove_file(&side)?;
-        }
-        let file = disk.create_new(&side)?;
-        file.write_all_at(0, &[&encode(node)])?;
-        file.sync_all()?;
-        disk.rename(&side, &path)?;
-        disk.sync_dir(dir)
-    };
-    write().map_err(disk_failed("write", &path))
+    let path = dir.join(FILE);
+    replace_file(disk, dir, &path, &encode(node)).map_err(disk_failed("write", &path))
+}
+
+/// Replaces the file at `path` atomically, through the side file.
+fn replace_file(disk: &dyn Disk, dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let side = dir.join(SIDE_FILE);
+    if disk.exists(&side)? {
+        disk.remove_file(&side)?;
+    }
+
+    let file = disk.create_new(&side)?;
+    file.write_all_at(0, &[bytes])?;
+    file.sync_all()?;
+
+    disk.rename(&side, path)?;
+    disk.sync_dir(dir)
 }
 
 /// Reads the file. `None`: there is none, or it is damaged.
@@ -245,13 +246,17 @@ fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<JoiningNode>, OpenError> {
     if !disk.exists(&path).map_err(io_error("cannot look for", &path))? {
         return Ok(None);
     }
-    let read = || {
-        let file = disk.open_read(&path)?;
-        let mut bytes = vec![0; file.len()?.min(MAX_LEN) as usize];
-        file.read_exact_at(0, &mut bytes)?;
-        Ok(bytes)
-    };
-    Ok(decode(&read().map_err(io_error("cannot read", &path))?))
+
+    let bytes = read_file(disk, &path).map_err(io_error("cannot read", &path))?;
+    Ok(decode(&bytes))
+}
+
+/// Reads at most [`MAX_LEN`] bytes of a file.
+fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
+    let file = disk.open_read(path)?;
+    let mut bytes = vec![0; file.len()?.min(MAX_LEN) as usize];
+    file.read_exact_at(0, &mut bytes)?;
+    Ok(bytes)
 }
 
 fn encode(node: &JoiningNode) -> Vec<u8> {

@@ -8,14 +8,14 @@ type Record = dyn Fn(ConnectionEvent<'_>) + Send + Sync;
 /// A decision about who is at the other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionEvent<'a> {
-    /// It was refused, such as a node of another cluster.
+    /// The caller was refused, for example a node of another cluster.
     Refused {
         /// Its address, if that is known.
         address: Option<IpAddr>,
         /// A text for people.
         reason: &'a str,
     },
-    /// This node has admitted it to the cluster.
+    /// This node has admitted the caller to the cluster.
     Joined {
         /// The id that it has got.
         node: NodeId,
@@ -85,6 +85,7 @@ impl<I: Instant> RefusalCounter<I> {
         if self.warned.is_some_and(|warned| warned.elapsed() < WARNING_INTERVAL) {
             return None;
         }
+
         self.warned = Some(I::now());
         Some(std::mem::take(&mut self.count))
     }

@@ -61,6 +61,7 @@ async fn repair_archives(controller: Arc<Controller>) {
                 Err(error) => tracing::error!(damage = what, %error, "cannot write repaired records, retrying"),
             }
         }
+
         world::sleep(RETRY_PAUSE).await;
     }
 }
@@ -70,23 +71,24 @@ async fn repair_wal(controller: Arc<Controller>, balancer: Arc<LeadershipBalance
     let damage = controller.host.wal.damage();
     loop {
         let changed = damage.changed();
-        let (payloads, fatal) = (damage.payloads(), damage.fatal());
+        let payloads = damage.payloads();
+        let fatal = damage.fatal();
         if payloads.is_empty() && fatal.is_none() {
             changed.await;
             continue;
         }
+
         let mut is_done = fatal.is_none();
         for damaged in &payloads {
             match repair(host, damaged).await {
                 Ok(is_gone) => is_done &= is_gone,
                 Err(error) => {
-                    return host
-                        .wal
-                        .halter()
-                        .halt(Halt::DiskFailed(format!("cannot repair {}: {error}", damaged.what)));
+                    let reason = Halt::DiskFailed(format!("cannot repair {}: {error}", damaged.what));
+                    return host.wal.halter().halt(reason);
                 }
             }
         }
+
         if let Some(reason) = fatal
             && can_be_spared(&controller).await
         {
@@ -95,30 +97,32 @@ async fn repair_wal(controller: Arc<Controller>, balancer: Arc<LeadershipBalance
             balancer.transfer_all().await;
             return host.wal.halter().halt(reason);
         }
+
         if !is_done {
             world::sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-/// Whether a majority of every partition runs on other nodes. Those that are about to stop do not count.
+/// Whether a majority of every partition runs on other nodes. Nodes that are about to stop do not count.
 async fn can_be_spared(controller: &Controller) -> bool {
     let host = &controller.host;
     if controller.step() != RUNNING {
         return false;
     }
+
     for partition in controller.hosted.all() {
         let voters = partition.voters();
         let mut running = Vec::new();
-        for other in
-            host.vitals.replicas(|node| voters.contains(node)).into_iter().filter(|other| !other.condition.leaving)
-        {
+        let others = host.vitals.replicas(|node| voters.contains(node));
+        for other in others.into_iter().filter(|other| !other.condition.leaving) {
             let Some(link) = host.peers.link(other.node) else { continue };
             let question = bounds_request(Consistency::Stale, None);
             if let Ok(peer_response::Body::Bounds(_)) = link.request(partition.id(), question, ASK_TIMEOUT).await {
                 running.push(other.node);
             }
         }
+
         if voters.contains(host.node) && !voters.has_majority(|node| running.contains(&node)) {
             return false;
         }
@@ -128,18 +132,12 @@ async fn can_be_spared(controller: &Controller) -> bool {
 
 /// Asks all nodes for a payload. Returns the first answer with the right bytes, and its node.
 async fn fetch(host: &NodeContext, damaged: &DamagedPayload) -> Option<(NodeId, Bytes)> {
-    let ask = async |node: NodeId| {
-        let question = peer_request::Body::Payload(raft::log_id_to_wire(damaged.id));
-        match host.peers.bulk(node)?.request(damaged.partition, question, ASK_TIMEOUT).await {
-            Ok(peer_response::Body::Payload(payload)) if damaged.is_payload(&payload) => Some((node, payload)),
-            _ => None,
-        }
-    };
     // A node that has no replica according to the map may still have the entry.
     let mut answers = FuturesUnordered::new();
     for (node, _) in host.peers.health() {
-        answers.push(ask(node));
+        answers.push(ask_for_payload(host, node, damaged));
     }
+
     loop {
         if let Some(found) = answers.next().await? {
             return Some(found);
@@ -147,17 +145,29 @@ async fn fetch(host: &NodeContext, damaged: &DamagedPayload) -> Option<(NodeId, 
     }
 }
 
-/// Fetches a payload, and writes it. Returns whether the entry does not wait any more.
+async fn ask_for_payload(host: &NodeContext, node: NodeId, damaged: &DamagedPayload) -> Option<(NodeId, Bytes)> {
+    let question = peer_request::Body::Payload(raft::log_id_to_wire(damaged.id));
+    match host.peers.bulk(node)?.request(damaged.partition, question, ASK_TIMEOUT).await {
+        Ok(peer_response::Body::Payload(payload)) if damaged.is_payload(&payload) => Some((node, payload)),
+        _ => None,
+    }
+}
+
+/// Fetches a payload, and writes it. Returns whether the damage is resolved: the entry is repaired, or no longer in the log.
 async fn repair(host: &NodeContext, damaged: &DamagedPayload) -> io::Result<bool> {
-    let (wal, DamagedPayload { partition, id, .. }) = (&host.wal, damaged);
+    let wal = &host.wal;
+    let DamagedPayload { partition, id, .. } = damaged;
+
     if let Some((node, payload)) = fetch(host, damaged).await {
-        let (writer, entry) = (wal.clone(), damaged.clone());
+        let writer = wal.clone();
+        let entry = damaged.clone();
         if world::spawn_blocking(move || writer.rewrite(&entry, &payload)).await?? {
             tracing::warn!(damage = damaged.what, from = node, "repaired a damaged entry; check this node's disk");
             wal.damage().remove(damaged, true);
             return Ok(true);
         }
     }
+
     let log = wal.partition(*partition);
     let is_removed = log.log_id(id.index) != Some(*id) || log.purged() == Some(*id) || wal.is_deleted(damaged);
     if is_removed {
@@ -166,12 +176,22 @@ async fn repair(host: &NodeContext, damaged: &DamagedPayload) -> io::Result<bool
     Ok(is_removed)
 }
 
+/// Why this node cannot give the payload of an entry to another node.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PayloadError {
+    #[error("this node lacks entry {id} of partition {partition}")]
+    Missing { partition: PartitionId, id: LogId },
+    #[error(transparent)]
+    Unreadable(#[from] io::Error),
+}
+
 /// Reads the payload of an entry for another node. The partition need not be open.
-pub(crate) async fn read_payload(wal: &Wal, partition: PartitionId, id: LogId) -> Result<Bytes, String> {
-    let missing = || format!("this node lacks entry {id} of partition {partition}");
+pub(crate) async fn read_payload(wal: &Wal, partition: PartitionId, id: LogId) -> Result<Bytes, PayloadError> {
+    let missing = || PayloadError::Missing { partition, id };
     let log = wal.partitions().contains(&partition).then(|| wal.partition(partition)).ok_or_else(missing)?;
+
     let read = world::spawn_blocking(move || log.entries(id.index..id.index.saturating_add(1), 1));
-    let entries = read.await.and_then(|read| read).map_err(|error| error.to_string())?;
+    let entries = read.await??;
     entries.into_iter().find(|entry| entry.id == id).map(|entry| entry.payload).ok_or_else(missing)
 }
 
@@ -184,14 +204,17 @@ pub(crate) async fn run_scrubs(host: Arc<NodeContext>) {
     let now = host.env.clock.now().0;
     let micros = u64::try_from(length.as_micros()).unwrap_or(u64::MAX);
     let limit = CopyLimit::new(host.limits.scrub_bytes_per_second);
+
     let mut due = length - Duration::from_micros(now % micros);
     for slot in now / micros.. {
         world::sleep(due.saturating_sub(began.elapsed())).await;
         due = due.saturating_add(length);
+
         let is_due = |number: u64| number % u64::from(SLOTS) == slot % u64::from(SLOTS);
         for file in host.wal.files().into_iter().filter(|file| is_due(file.number())) {
             scrub_file(&host.wal, file, &limit).await;
         }
+
         let checkpoints = host.checkpoints.checkpoints();
         let number = |id: &PartitionId| u64::from(id.topic()) + u64::from(id.partition());
         for partition in checkpoints.partitions().into_iter().filter(|id| is_due(number(id))) {

@@ -9,7 +9,7 @@ use crate::{
     id::{NodeId, PartitionId},
     partition::Partition,
     peer::{
-        decode_groups, encode_groups,
+        TunnelError, decode_groups, encode_groups,
         handshake::{HandshakeError, PeerDirectory},
         link::{first_message, handshake_packet},
         outbox::{MAX_LISTED, Outbox, append_size},
@@ -81,8 +81,8 @@ pub(crate) struct ServerContext {
     pub announcers: Announcers,
 }
 
-/// The connection on which each peer announces its state. One that the peer has left for another route can deliver older announcements
-/// when its link heals.
+/// The connection on which each peer announces its state. A connection that the peer has left for another route can deliver
+/// older announcements when its link heals.
 #[derive(Default)]
 pub(crate) struct Announcers {
     accepted: AtomicU64,
@@ -113,24 +113,26 @@ impl ServerContext {
     }
 }
 
-/// Serves one accepted connection until it is lost. The rare kinds are boxed, because their futures are large.
+/// Serves one accepted connection until it is lost. The rare kinds of connection are boxed, because their futures are large.
 pub(crate) async fn serve(mut connection: Connection, serving: Arc<ServerContext>) {
     let router = serving.peers.router();
     let proven = connection.peer;
+
     let served = match first_of(&mut connection).await {
         Some(Body::Relay(_)) if proven.is_some_and(|node| serving.directory.is_removed(node)) => {
-            Err("it has left the cluster".into())
+            Err(TunnelError::CallerRemoved)
         }
         Some(Body::Relay(request)) => Box::pin(router.relay(connection, request)).await,
         Some(Body::Tunnel(first)) => Box::pin(serve_tunnel(connection, first, &serving)).await,
         first => return serve_caller(connection, first, &serving).await,
     };
-    if let Err(why) = served {
-        serving.record_refusal(proven, &why);
+
+    if let Err(error) = served {
+        serving.record_refusal(proven, &error.to_string());
     }
 }
 
-async fn serve_tunnel(carrier: Connection, first: Bytes, serving: &Arc<ServerContext>) -> Result<(), String> {
+async fn serve_tunnel(carrier: Connection, first: Bytes, serving: &Arc<ServerContext>) -> Result<(), TunnelError> {
     let mut tunnel = serving.peers.router().accept_tunnel(carrier, first).await?;
     let first = first_of(&mut tunnel).await;
     serve_caller(tunnel, first, serving).await;
@@ -161,6 +163,7 @@ async fn serve_peer(connection: Connection, hello: pb::Hello, serving: &Arc<Serv
     let number = announcers.next_number();
     let mut removals = map.removals();
     let run = hello.handshake.as_ref().map_or(0, |handshake| handshake.run);
+
     let (answer, peer) = match directory.check_hello(&hello, proven).await {
         Ok(peer) => (Body::Welcome(directory.handshake()), Some(peer)),
         Err(HandshakeError::Refused(refused)) => {
@@ -173,19 +176,23 @@ async fn serve_peer(connection: Connection, hello: pb::Hello, serving: &Arc<Serv
     };
     let sent = outgoing.send(handshake_packet(answer)).await;
     let (Ok(()), Some(peer)) = (sent, peer) else { return };
+
     serving.processes.record_call(peer, run);
     serving.peers.reconnect_now(peer);
+
     let feeder = FeedServer::new(serving.hosted.clone(), directory.clone(), outgoing.clone());
     let answers = Responder { outbox: Outbox::start(outgoing, directory.clone()) };
     let requests = Budget::new(MAX_REQUESTS);
     let mut caller =
         Caller { peer, number, answers, streams: BTreeMap::new(), feeder, requests, serving: serving.clone() };
+
     while let Some(Ok(packet)) = incoming.next().await {
         let before = std::mem::replace(&mut removals, map.removals());
         if removals != before && directory.is_removed(peer) {
             tracing::info!(peer, "closing the connection of a node that has left the cluster");
             return;
         }
+
         directory.record_confirmed(peer, packet.confirmed);
         packet.messages.into_iter().filter_map(|message| message.body).for_each(|body| caller.handle(body));
     }
@@ -269,8 +276,10 @@ impl Caller {
             self.answers.fail(stream, format!("partition {partition} is not running here"));
             return;
         };
+
         let appends = Arc::new(PendingAppends::new());
         drop(world::spawn(acknowledge(stream, appends.clone(), self.answers.clone())));
+
         let id = partition.id();
         let handle = Box::new(move |append| handle_append(partition.clone(), append).boxed());
         let pending = Budget::new(MAX_PENDING_APPENDS);
@@ -281,6 +290,7 @@ impl Caller {
         let stream = append.stream;
         // The stream was closed by an error that the caller will see soon.
         let Some(incoming) = self.streams.get(&stream) else { return };
+
         let pending =
             incoming.pending.take(1).map_err(|pending| format!("busy: {pending} appends are not on disk yet"));
         let admitted = pending.and_then(|pending| Ok([pending, self.admit(incoming.partition, &append)?]));
@@ -300,6 +310,7 @@ impl Caller {
                 Err(why)
             }
         };
+
         let is_open = match accepted {
             Ok((append, no_ack)) => incoming.appends.push((incoming.handle)(append), no_ack),
             Err(why) => {
@@ -317,18 +328,14 @@ impl Caller {
     fn admit(&self, partition: PartitionId, append: &AppendBatch) -> Result<Permit, String> {
         let ServerContext { received, vitals, .. } = &*self.serving;
         let bytes = append_size(append) as u64;
-        let batches = || append.entries.iter().filter(|entry| entry.kind() == pb::EntryKind::Batch);
-        // Services and consumers must read on, so that their sources can be trimmed.
-        let is_progress = |batch: &Batch| batch.command_header().is_some() || batch.records() == 0;
-        let frees_space = |batch: Batch| batch.only_frees_space() || is_progress(&batch) && vitals.has_headroom();
-        // Without these a full disk could never be freed.
-        let is_essential = |entry: &pb::Entry| {
-            let batch = || Batch::from_verified(entry.payload.clone(), entry.crc);
-            !vitals.waits_for_space() && (partition == PartitionId::CLUSTER || batch().is_ok_and(frees_space))
-        };
-        if !vitals.takes_entries(received.used() + bytes) && !batches().all(is_essential) {
+
+        let mut batches = append.entries.iter().filter(|entry| entry.kind() == pb::EntryKind::Batch);
+        if !vitals.takes_entries(received.used() + bytes)
+            && !batches.all(|entry| is_essential(vitals, partition, entry))
+        {
             return Err("this node's disk is full".into());
         }
+
         received
             .take(bytes)
             .map_err(|used| format!("busy: {used} bytes are not on disk yet, the limit is {}", received.limit()))
@@ -356,6 +363,7 @@ impl Caller {
             tracing::debug!(peer = self.peer, "too many requests in progress, dropping heartbeats");
             return;
         };
+
         let hosted = self.serving.hosted.clone();
         let acks: FuturesUnordered<_> = beats.into_iter().map(|beat| handle_heartbeat(hosted.clone(), beat)).collect();
         let answers = self.answers.clone();
@@ -368,6 +376,20 @@ impl Caller {
             drop(permits);
         }));
     }
+}
+
+/// Whether a batch is accepted although the disk is full. Without such batches, a full disk could never be freed.
+fn is_essential(vitals: &Vitals, partition: PartitionId, entry: &pb::Entry) -> bool {
+    if vitals.waits_for_space() {
+        return false;
+    }
+    if partition == PartitionId::CLUSTER {
+        return true;
+    }
+
+    let Ok(batch) = Batch::from_verified(entry.payload.clone(), entry.crc) else { return false };
+    // Services and consumers must read on, so that their sources can be trimmed.
+    batch.only_frees_space() || (batch.command_header().is_some() || batch.records() == 0) && vitals.has_headroom()
 }
 
 /// The replica of a partition on this node, unless it has halted: openraft would log an error for each request.
@@ -441,6 +463,7 @@ impl PendingAppends {
         if state.is_closed {
             return false;
         }
+
         state.received += 1;
         // Exempt from tokio's budget: after 128 messages in one poll, tokio would hold further ones back, and later
         // appends could overtake them. openraft's queue is never full: it has room for 65,536 messages.
@@ -448,6 +471,7 @@ impl PendingAppends {
         if outcome.poll_unpin(&mut Context::from_waker(&state.waker)).is_ready() {
             state.waker.wake_by_ref();
         }
+
         if !no_ack {
             let number = state.received;
             state.outcomes.push_back((number, outcome));
@@ -455,11 +479,12 @@ impl PendingAppends {
         true
     }
 
-    /// Waits for the next outcome, and returns it with the number of appends that it answers. Successes that are ready
+    /// Polls for the next outcome, and returns it with the number of appends that it answers. Successes that are ready
     /// together are answered by the last one. `None`: the stream has ended.
     fn poll_ack(&self, cx: &mut Context<'_>) -> Poll<Option<(u64, Outcome)>> {
         let mut state = self.lock();
         state.waker.clone_from(cx.waker());
+
         let mut ack = None;
         while matches!(ack, None | Some((_, Outcome::Matched(_))))
             && let Some((number, outcome)) = state.outcomes.front_mut()
@@ -468,13 +493,14 @@ impl PendingAppends {
             ack = Pin::new(outcome).take_output().map(|outcome| (*number, outcome));
             state.outcomes.pop_front();
         }
+
         match ack {
             None if !state.is_closed || !state.outcomes.is_empty() => Poll::Pending,
             ack => Poll::Ready(ack),
         }
     }
 
-    /// Accepts no further appends. The acks of earlier ones are still sent.
+    /// Accepts no further appends. The acks of earlier appends are still sent.
     fn close(&self) {
         let mut state = self.lock();
         state.is_closed = true;
@@ -490,6 +516,7 @@ async fn acknowledge(stream: u64, appends: Arc<PendingAppends>, answers: Respond
             break;
         }
     }
+
     appends.close();
     appends.lock().outcomes.clear();
 }
@@ -519,6 +546,7 @@ async fn append_outcome(partition: &Partition, request: AppendEntriesRequest<Typ
         Ok(Err(AppendError::HigherVote(vote))) => Outcome::HigherVote(raft::vote_to_wire(raft::from_vote(&vote))),
         Err(error) => Outcome::Failed(error.to_string()),
     };
+
     if let Outcome::Matched(_) | Outcome::Conflict(_) = outcome {
         partition.note_leader_heard(leader);
     }
@@ -536,7 +564,9 @@ async fn answer(serving: Arc<ServerContext>, peer: NodeId, request: PeerRequest,
         Some(peer_request::Body::Payload(id)) => {
             let read = match serving.controller.get() {
                 Some(controller) => {
-                    Box::pin(read_payload(&controller.host.wal, partition, raft::log_id_from_wire(&id))).await
+                    let read =
+                        Box::pin(read_payload(&controller.host.wal, partition, raft::log_id_from_wire(&id))).await;
+                    read.map_err(|error| error.to_string())
                 }
                 None => Err("this node is starting".into()),
             };
@@ -556,86 +586,102 @@ async fn answer(serving: Arc<ServerContext>, peer: NodeId, request: PeerRequest,
             let refused = String::from("this node's clock is far from its peers' clocks");
             peer_response::Body::Transfer(pb::LeaderTransferred { accepted: false, refused })
         }
-        Some(body) => match handle_request(&serving.hosted, partition, body).await {
-            Ok(body) => body,
-            Err(why) => peer_response::Body::Unavailable(why),
-        },
+        Some(body) => handle_request(&serving.hosted, partition, body).await,
         None => peer_response::Body::Unavailable("unknown kind of request: the caller may run a newer build".into()),
     };
+
     answers.respond(request.id, body);
 }
 
-async fn handle_request(
-    hosted: &HostedPartitions,
-    partition: PartitionId,
-    body: peer_request::Body,
-) -> Result<peer_response::Body, String> {
-    let missing = || format!("partition {partition} is not running here");
-    let partition = running(hosted, partition).ok_or_else(missing)?;
-    let raft = partition.raft();
+/// Handles a request to one partition.
+async fn handle_request(hosted: &HostedPartitions, id: PartitionId, body: peer_request::Body) -> peer_response::Body {
+    let Some(partition) = running(hosted, id) else {
+        return peer_response::Body::Unavailable(format!("partition {id} is not running here"));
+    };
+
     match body {
         peer_request::Body::Vote(request) | peer_request::Body::PreVote(request)
             if !partition.may_be_elected(request.last_log_id.as_ref().map(raft::log_id_from_wire)) =>
         {
-            Err("the candidate lacks entries that this replica had before it moved away".into())
+            let why = "the candidate lacks entries that this replica had before it moved away";
+            peer_response::Body::Unavailable(why.into())
         }
-        peer_request::Body::Vote(request) if request.transfer_from.is_none() && partition.has_quiet_lease() => {
-            Ok(peer_response::Body::Vote(refusal(&partition)))
-        }
-        peer_request::Body::PreVote(_) if partition.has_quiet_lease() || partition.has_slow_leader() => {
-            Ok(peer_response::Body::PreVote(refusal(&partition)))
-        }
-        peer_request::Body::Vote(request) => {
-            partition.wake();
-            let from = request.transfer_from.as_ref().map(|vote| raft::to_vote(raft::vote_from_wire(Some(vote))));
-            let request = VoteRequest { leadership_transfer_from: from, ..vote_request(&request) };
-            let answer = raft.vote(request).await.map_err(|error| error.to_string())?;
-            Ok(peer_response::Body::Vote(vote_response(&answer)))
-        }
-        peer_request::Body::PreVote(request) => {
-            let answer = raft.pre_vote(vote_request(&request)).await.map_err(|error| error.to_string())?;
-            Ok(peer_response::Body::PreVote(vote_response(&answer)))
-        }
-        peer_request::Body::Transfer(transfer) => {
-            partition.note_transfer(raft::vote_from_wire(transfer.from.as_ref()));
-            let answer = raft.handle_transfer_leader(raft::transfer_request(&transfer)).await;
-            let refused = answer.map_err(|fatal| fatal.to_string())?.err().map(|error| error.to_string());
-            let accepted = refused.is_none();
-            let answer = pb::LeaderTransferred { accepted, refused: refused.unwrap_or_default() };
-            Ok(peer_response::Body::Transfer(answer))
-        }
-        peer_request::Body::ReadIndex(_) => Ok(peer_response::Body::ReadIndex(partition.answer_read_index().await)),
-        peer_request::Body::Bounds(request) => {
-            let consistency = Consistency::from_wire(request.consistency, request.session_offset);
-            let outcome = match partition.offsets_since(request.since.map(Timestamp), consistency).await {
-                Ok((start, end)) => pb::bounds_response::Outcome::Bounds(pb::Bounds { start, end }),
-                Err(error) => pb::bounds_response::Outcome::Failed(error.to_string()),
-            };
-            Ok(peer_response::Body::Bounds(pb::BoundsResponse { outcome: Some(outcome) }))
-        }
-        // Boxed, because it is large and rare.
+        peer_request::Body::Vote(request) => answer_vote(&partition, &request).await,
+        peer_request::Body::PreVote(request) => answer_pre_vote(&partition, &request).await,
+        peer_request::Body::Transfer(transfer) => answer_transfer(&partition, &transfer).await,
+        peer_request::Body::ReadIndex(_) => peer_response::Body::ReadIndex(partition.answer_read_index().await),
+        peer_request::Body::Bounds(request) => answer_bounds(&partition, &request).await,
+        // Boxed, because the future is large and the request is rare.
         peer_request::Body::Snapshot(chunk) => {
-            Box::pin(partition.receive_snapshot(chunk)).await.map(peer_response::Body::Snapshot)
+            let received = Box::pin(partition.receive_snapshot(chunk)).await;
+            received.map_or_else(peer_response::Body::Unavailable, peer_response::Body::Snapshot)
         }
         peer_request::Body::ReadReplica(request) => {
-            Ok(peer_response::Body::ReadReplica(Box::pin(partition.read_replica(request.part)).await))
+            peer_response::Body::ReadReplica(Box::pin(partition.read_replica(request.part)).await)
         }
         peer_request::Body::ArchiveBlock(request) => {
-            Box::pin(partition.read_archive_block(request)).await.map(peer_response::Body::Payload)
+            let block = Box::pin(partition.read_archive_block(request)).await;
+            block.map_or_else(peer_response::Body::Unavailable, peer_response::Body::Payload)
         }
-        peer_request::Body::WithoutNode(node) => Ok(peer_response::Body::WithoutNode(partition.without_node(node))),
+        peer_request::Body::WithoutNode(node) => peer_response::Body::WithoutNode(partition.without_node(node)),
         peer_request::Body::SourceOffset(request) => {
-            let offset = Box::pin(partition.listener_offset(&request)).await?;
-            Ok(peer_response::Body::SourceOffset(pb::SourceOffsetResponse { offset }))
+            let answer = Box::pin(partition.listener_offset(&request)).await;
+            let answer = answer.map(|offset| pb::SourceOffsetResponse { offset });
+            answer.map_or_else(peer_response::Body::Unavailable, peer_response::Body::SourceOffset)
         }
         peer_request::Body::Call(_) | peer_request::Body::Payload(_) | peer_request::Body::QuietHeartbeat(_) => {
             unreachable!("these are handled before")
         }
         peer_request::Body::Cursor(call) => {
-            Ok(peer_response::Body::Cursor(Box::pin(partition.answer_cursor_call(call)).await))
+            peer_response::Body::Cursor(Box::pin(partition.answer_cursor_call(call)).await)
         }
-        peer_request::Body::Append(append) => Ok(peer_response::Body::Append(partition.answer_append(append).await)),
+        peer_request::Body::Append(append) => peer_response::Body::Append(partition.answer_append(append).await),
     }
+}
+
+async fn answer_vote(partition: &Partition, request: &pb::VoteRequest) -> peer_response::Body {
+    if request.transfer_from.is_none() && partition.has_quiet_lease() {
+        return peer_response::Body::Vote(refusal(partition));
+    }
+
+    partition.wake();
+    let from = request.transfer_from.as_ref().map(|vote| raft::to_vote(raft::vote_from_wire(Some(vote))));
+    let request = VoteRequest { leadership_transfer_from: from, ..vote_request(request) };
+    match partition.raft().vote(request).await {
+        Ok(answer) => peer_response::Body::Vote(vote_response(&answer)),
+        Err(error) => peer_response::Body::Unavailable(error.to_string()),
+    }
+}
+
+async fn answer_pre_vote(partition: &Partition, request: &pb::VoteRequest) -> peer_response::Body {
+    if partition.has_quiet_lease() || partition.has_slow_leader() {
+        return peer_response::Body::PreVote(refusal(partition));
+    }
+
+    match partition.raft().pre_vote(vote_request(request)).await {
+        Ok(answer) => peer_response::Body::PreVote(vote_response(&answer)),
+        Err(error) => peer_response::Body::Unavailable(error.to_string()),
+    }
+}
+
+async fn answer_transfer(partition: &Partition, transfer: &pb::TransferLeader) -> peer_response::Body {
+    partition.note_transfer(raft::vote_from_wire(transfer.from.as_ref()));
+    let refused = match partition.raft().handle_transfer_leader(raft::transfer_request(transfer)).await {
+        Ok(answer) => answer.err().map(|error| error.to_string()),
+        Err(fatal) => return peer_response::Body::Unavailable(fatal.to_string()),
+    };
+
+    let accepted = refused.is_none();
+    peer_response::Body::Transfer(pb::LeaderTransferred { accepted, refused: refused.unwrap_or_default() })
+}
+
+async fn answer_bounds(partition: &Partition, request: &pb::BoundsRequest) -> peer_response::Body {
+    let consistency = Consistency::from_wire(request.consistency, request.session_offset);
+    let outcome = match partition.offsets_since(request.since.map(Timestamp), consistency).await {
+        Ok((start, end)) => pb::bounds_response::Outcome::Bounds(pb::Bounds { start, end }),
+        Err(error) => pb::bounds_response::Outcome::Failed(error.to_string()),
+    };
+    peer_response::Body::Bounds(pb::BoundsResponse { outcome: Some(outcome) })
 }
 
 fn vote_request(request: &pb::VoteRequest) -> VoteRequest<TypeConfig> {

@@ -49,8 +49,8 @@ impl Default for DiskTimeouts {
 }
 
 impl Timing {
-    /// How long a leader waits for the answers of its followers. They have replaced it by then, if they could. A read needs up to two round
-    /// trips, because it waits for the heartbeat before its own.
+    /// How long a leader waits for the answers of its followers. By then the followers have elected another leader, if they could. A
+    /// read needs up to two round trips, because its heartbeat waits for the previous one.
     pub(crate) fn answer_timeout(&self) -> Duration {
         2 * self.election_max
     }

@@ -24,7 +24,7 @@ pub struct Topic {
 
 /// Maximum length of a topic name in bytes, as in Kafka.
 pub const TOPIC_NAME_BYTES: usize = 249;
-/// The same for other names, and for the part of an invalid one that an error quotes.
+/// Maximum length of other names in bytes, and of the part of an invalid name that an error quotes.
 const NAME_BYTES: usize = 63;
 
 /// Checks the name of a topic. Upper and lower case differ.
@@ -73,8 +73,8 @@ pub(crate) fn check_retention(retention: Retention) -> Result<(), LogError> {
     Err(LogError::Invalid(format!("invalid retention {why}")))
 }
 
-/// Whether records may be deleted that are not younger than `time`, and after which later records have `bytes_after`. `now` is
-/// `None` if no majority of the clocks is heard.
+/// Whether the retention allows deleting some records. `time` is the time of the youngest of them, and `bytes_after` the size of
+/// all later records. `now` is `None` if no majority of the clocks is heard.
 pub(crate) fn may_delete(retention: Retention, time: Timestamp, bytes_after: u64, now: Option<Timestamp>) -> bool {
     let age = now.map(|now| Duration::from_micros(now.0.saturating_sub(time.0)));
     retention.bytes.is_some_and(|limit| bytes_after >= limit)

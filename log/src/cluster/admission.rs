@@ -37,7 +37,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 struct Facts {
     /// Its address for other nodes.
     address: String,
-    /// Who answers there.
+    /// Who answers at that address.
     owner: AddressOwner,
     /// The member that had this address until now.
     predecessor: Option<Predecessor>,
@@ -61,7 +61,7 @@ enum AddressOwner {
 #[derive(Clone, Debug)]
 struct Predecessor {
     node: NodeId,
-    /// It is connected, so it runs.
+    /// The member is connected, so it runs.
     is_connected: bool,
     /// Its partitions that have no leader.
     leaderless: Vec<String>,
@@ -84,6 +84,7 @@ fn decide(facts: Facts) -> Result<Option<NodeId>, String> {
             return Err(format!("nobody answers at {address}, where other nodes should reach this one ({why})"));
         }
     }
+
     let Some(Predecessor { node, is_connected, leaderless }) = predecessor else {
         let is_full = members >= MAX_MEMBERS;
         let text = || format!("the cluster has {members} nodes, and {MAX_MEMBERS} are the maximum: remove one first");
@@ -92,6 +93,7 @@ fn decide(facts: Facts) -> Result<Option<NodeId>, String> {
     if is_connected {
         return Err(is_running(node));
     }
+
     let Some((first, others)) = leaderless.split_first() else { return Ok(Some(node)) };
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
     Err(format!(
@@ -100,7 +102,7 @@ fn decide(facts: Facts) -> Result<Option<NodeId>, String> {
     ))
 }
 
-/// What to do if so many members do not answer that the others cannot decide.
+/// The advice for the operator if the cluster has no majority because these members do not answer.
 fn explain_missing(members: &[NodeId]) -> String {
     let Some((last, others)) = members.split_last().filter(|(_, others)| !others.is_empty()) else {
         let node = members.first().copied().unwrap_or_default();
@@ -109,6 +111,7 @@ fn explain_missing(members: &[NodeId]) -> String {
              {IF_LOST}"
         );
     };
+
     let others: Vec<String> = others.iter().map(NodeId::to_string).collect();
     format!(
         "the cluster has no majority, because nodes {} and {last} do not answer. Keep their old directories, and start \
@@ -124,17 +127,21 @@ impl Controller {
         let undecided = |error: LogError| refused(Refusal::Unavailable, error.to_string());
         let refreshed = self.refresh_map().await;
         refreshed.map_err(|error| refused(Refusal::Unavailable, self.explain_old_map(&error)))?;
+
         if self.id_of(&newcomer).is_none() {
-            self.map.get().check_protocol(newcomer.protocol).map_err(|why| refused(Refusal::OutdatedBuild, why))?;
+            let checked = self.map.get().check_protocol(newcomer.protocol);
+            checked.map_err(|error| refused(Refusal::OutdatedBuild, error.to_string()))?;
             let replaces = decide(self.facts(&newcomer).await);
             let replaces = replaces.map_err(|why| refused(Refusal::NotAdmitted, why))?;
             self.add(newcomer.clone(), replaces).await.map_err(undecided)?;
         }
+
         let changed = || refused(Refusal::Unavailable, "the cluster map has changed meanwhile".into());
         let id = self.id_of(&newcomer).ok_or_else(changed)?;
         if self.map.get().removed.contains_key(&id) {
             return Err(refused(Refusal::Removed, Halt::removed(id).detail().into()));
         }
+
         let nodes = self.members.all().iter().map(NodeAddress::to_wire).collect();
         tracing::info!(node = id, address = %newcomer.peer, "a node has joined the cluster");
         Ok(Joined { node: id, nodes })
@@ -165,13 +172,16 @@ impl Controller {
     async fn facts(&self, newcomer: &NodeRegistered) -> Facts {
         let address = newcomer.peer.clone();
         let owner = self.find_owner(newcomer).await;
-        let (members, active) = (self.members.all(), self.members.active());
+
+        let members = self.members.all();
+        let active = self.members.active();
         let same_address = members.iter().filter(|member| member.peer == address).map(|member| member.id);
         let predecessor = match same_address.filter(|node| active.contains(node)).max() {
-            // Checking it takes time, and would change nothing.
+            // With any other owner the newcomer is refused anyway, and checking the predecessor takes time.
             Some(node) if owner == AddressOwner::Newcomer => Some(self.predecessor(node).await),
             _ => None,
         };
+
         Facts { address, owner, predecessor, members: active.len() }
     }
 
@@ -185,7 +195,7 @@ impl Controller {
                 }
                 Ok(JoinCheck { node: 0, .. }) => return AddressOwner::Other,
                 Ok(JoinCheck { node, .. }) => return AddressOwner::Member(node),
-                Err(why) if began.elapsed() > ADDRESS_TIMEOUT => return AddressOwner::Nobody(why),
+                Err(error) if began.elapsed() > ADDRESS_TIMEOUT => return AddressOwner::Nobody(error.to_string()),
                 Err(_) => world::sleep(RETRY_PAUSE).await,
             }
         }
@@ -218,6 +228,7 @@ impl Controller {
                 (format!("{topic}/{number}"), PartitionId::new(plan.id, number), partition.hosts.clone())
             }));
         }
+
         let checks = hosted.into_iter().map(|(name, id, hosts)| async move {
             let led = async {
                 while !self.confirms_leader(id, &hosts).await {
@@ -236,6 +247,7 @@ impl Controller {
         {
             return true;
         }
+
         for node in hosts {
             let Some(link) = self.host.peers.link(*node) else { continue };
             let request = bounds_request(Consistency::Linearizable, None);
@@ -257,6 +269,7 @@ impl Controller {
         for member in members.iter().filter(|member| !known.contains(&member.id)) {
             self.propose(Event::NodeRegistered(member.to_wire())).await?;
         }
+
         let least_id = members.iter().map(|member| member.id).max().unwrap_or_default().saturating_add(1);
         let node = NodeRegistered { id: 0, ..newcomer };
         let joined = NodeJoined { node: Some(node), replaces: replaces.unwrap_or_default(), least_id };

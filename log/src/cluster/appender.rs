@@ -25,6 +25,7 @@ use corduroy_proto::{
 };
 use std::{
     collections::BTreeMap,
+    fmt,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -38,8 +39,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const MAX_APPENDS: usize = 256;
 /// An attempt without an answer is given up after this part of the timeout: the leader may be cut off.
 const ATTEMPTS: u32 = 10;
-/// For this long after the start of a change, the state that the leader reports counts as that of the start. This node's own copy may be
-/// behind. The time allows for a slow network.
+/// For this long after a change has begun, the state that the leader reports counts as the state at its beginning. This node's own
+/// copy may be behind. The time allows for a slow network.
 pub(super) const LOOKUP_TIME: Duration = Duration::from_secs(1);
 
 /// Appends to partitions at their leaders, for the application and for changes of the cluster map.
@@ -49,6 +50,26 @@ pub(crate) struct Appender {
     map: Arc<ClusterMap>,
     stopping: Arc<StopSignal>,
     producers: Mutex<BTreeMap<PartitionId, Arc<ProducerPool>>>,
+}
+
+/// A partition with the name of its topic. Displayed as `topic/partition`.
+#[derive(Clone, Copy)]
+pub(crate) struct NamedPartition<'a> {
+    pub topic: &'a str,
+    pub id: PartitionId,
+}
+
+impl fmt::Display for NamedPartition<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.topic, self.id.partition())
+    }
+}
+
+/// The time that all attempts of a call may take together.
+#[derive(Clone, Copy)]
+struct TimeLimit {
+    began: Instant,
+    timeout: Duration,
 }
 
 /// The producer ids for appends to one partition, and its last known leader.
@@ -105,30 +126,28 @@ impl Appender {
     }
 
     /// Appends records at the leader of a partition, as one batch and only once. Tries again for up to `timeout` while
-    /// that may help. `replicas`: the nodes with replicas. Without a producer in the `options`, it takes
-    /// one of its own. Errors: as [`Log::append_if`].
+    /// that may help. `replicas`: the nodes with replicas. Without a producer in the `options`, the append
+    /// leases a producer id. Errors: as [`Log::append_if`].
     pub(crate) async fn append(
         &self,
-        (topic, id): (&str, PartitionId),
+        partition: NamedPartition<'_>,
         replicas: &[NodeId],
         options: &AppendOptions,
         records: &[NewRecord],
         timeout: Duration,
     ) -> Result<Ack, LogError> {
-        let began = Instant::now();
-        let leased = self.lease((topic, id), timeout).await?;
+        let limit = TimeLimit { began: Instant::now(), timeout };
+        let leased = self.lease(partition, timeout).await?;
         let options = AppendOptions { producer: options.producer.or(Some(leased.stamp)), ..options.clone() };
-        let attempt = |node| self.append_at(node, (topic, id), records, &options);
-        self.at_leader((topic, id), replicas, (began, timeout), attempt).await
+
+        let attempt = |node| self.append_at(node, partition, records, &options);
+        self.at_leader(partition, replicas, limit, attempt).await
     }
 
     /// Takes the stamp for a write to a partition. Waits while too many are in progress.
-    async fn lease(&self, (topic, id): (&str, PartitionId), timeout: Duration) -> Result<LeasedStamp, LogError> {
-        world::timeout(timeout, self.pool(id).lease(&*self.host.env.rng)).await.map_err(|_| {
-            let partition = id.partition();
-            LogError::Unavailable(format!(
-                "{topic}/{partition}: {MAX_APPENDS} earlier writes of this node are not answered"
-            ))
+    async fn lease(&self, partition: NamedPartition<'_>, timeout: Duration) -> Result<LeasedStamp, LogError> {
+        world::timeout(timeout, self.pool(partition.id).lease(&*self.host.env.rng)).await.map_err(|_| {
+            LogError::Unavailable(format!("{partition}: {MAX_APPENDS} earlier writes of this node are not answered"))
         })
     }
 
@@ -139,42 +158,41 @@ impl Appender {
     /// Makes attempts at the likely leader of a partition, until one has a final result, or the time is over.
     async fn at_leader<T, F: Future<Output = Result<T, LogError>> + Send>(
         &self,
-        (topic, id): (&str, PartitionId),
+        partition: NamedPartition<'_>,
         replicas: &[NodeId],
-        (began, timeout): (Instant, Duration),
+        TimeLimit { began, timeout }: TimeLimit,
         attempt: impl Fn(NodeId) -> F,
     ) -> Result<T, LogError> {
         let attempt_timeout = timeout / ATTEMPTS;
-        let partition = id.partition();
-        let pool = self.pool(id);
+        let pool = self.pool(partition.id);
         let mut search = LeaderSearch::new(None);
+
         loop {
-            let replicas = self.replicas(topic, id, replicas);
-            let last = pool.leader.load(Ordering::Relaxed);
-            let likely = || replicas.iter().find(|replica| **replica == last).or(replicas.first()).copied();
-            let leader = self.hosted.partition(id).and_then(|here| here.info().leader).or_else(likely);
+            let replicas = self.replicas(partition, replicas);
+            let leader = self.likely_leader(partition.id, &pool, &replicas);
             let Some(node) = search.next_node(self.host.node, leader, &replicas) else {
-                return Err(LogError::Unavailable(format!("{topic}/{partition} has no replicas")));
+                return Err(LogError::Unavailable(format!("{partition} has no replicas")));
             };
+
             let error = match world::timeout(attempt_timeout, attempt(node)).await {
                 Ok(Ok(answer)) => {
                     pool.leader.store(node, Ordering::Relaxed);
                     return Ok(answer);
                 }
                 Ok(Err(error)) => error,
-                Err(_) => {
-                    LogError::UnknownOutcome(format!("{topic}/{partition}: no answer within {attempt_timeout:.1?}"))
-                }
+                Err(_) => LogError::UnknownOutcome(format!("{partition}: no answer within {attempt_timeout:.1?}")),
             };
+
             if let LogError::UnknownOutcome(why) = &error {
                 search.set_doubt(why.clone());
             }
             let pause = search.failed(match error {
                 LogError::NotLeader { leader, .. } => leader,
-                // Only a leader says so.
+                // Only a leader returns these errors.
                 LogError::Busy { .. } | LogError::Full { .. } => Some(node),
                 _ => None,
             });
+
             let is_late = self.stopping.is_set() || began.elapsed() + attempt_timeout >= timeout;
             if !is_temporary(&error) || (is_late && !pause.is_zero()) {
                 return Err(match error {
@@ -187,25 +205,33 @@ impl Appender {
         }
     }
 
+    /// The leader that the local replica knows, or else the replica that accepted the last append, or else the preferred leader.
+    fn likely_leader(&self, id: PartitionId, pool: &ProducerPool, replicas: &[NodeId]) -> Option<NodeId> {
+        let last = pool.leader.load(Ordering::Relaxed);
+        let guess = || replicas.iter().find(|replica| **replica == last).or(replicas.first()).copied();
+        self.hosted.partition(id).and_then(|here| here.info().leader).or_else(guess)
+    }
+
     /// Appends the records at a node, which accepts them if it is the leader.
     async fn append_at(
         &self,
         node: NodeId,
-        (topic, id): (&str, PartitionId),
+        partition: NamedPartition<'_>,
         records: &[NewRecord],
         options: &AppendOptions,
     ) -> Result<Ack, LogError> {
-        if self.is_deleted(topic, id) {
-            return Err(LogError::UnknownTopic(topic.into()));
+        if self.is_deleted(partition) {
+            return Err(LogError::UnknownTopic(partition.topic.into()));
         }
-        match self.hosted.partition(id) {
+
+        match self.hosted.partition(partition.id) {
             Some(here) if node == self.host.node => here.append_with(records, options).await,
-            _ => self.send_to(node, (topic, id), records, conditions(options, records)).await,
+            _ => self.send_to(node, partition, records, conditions(options, records)).await,
         }
     }
 
     /// The current replicas of a partition: they may have moved since `known`.
-    fn replicas(&self, topic: &str, id: PartitionId, known: &[NodeId]) -> Vec<NodeId> {
+    fn replicas(&self, NamedPartition { topic, id }: NamedPartition<'_>, known: &[NodeId]) -> Vec<NodeId> {
         let map = self.map.get();
         let plan = map.topics.get(topic).filter(|plan| plan.id == id.topic());
         let partition = plan.and_then(|plan| plan.partitions.get(id.partition() as usize));
@@ -213,7 +239,7 @@ impl Appender {
     }
 
     /// Whether the topic was deleted. There may be a new one with its name.
-    fn is_deleted(&self, topic: &str, id: PartitionId) -> bool {
+    fn is_deleted(&self, NamedPartition { topic, id }: NamedPartition<'_>) -> bool {
         id != PartitionId::CLUSTER && self.map.get().topics.get(topic).is_none_or(|plan| plan.id != id.topic())
     }
 
@@ -221,32 +247,35 @@ impl Appender {
     async fn send_to(
         &self,
         node: NodeId,
-        (topic, id): (&str, PartitionId),
+        partition: NamedPartition<'_>,
         records: &[NewRecord],
         conditions: Conditions,
     ) -> Result<Ack, LogError> {
         let batch = seal([EncodedRecords::encode(records, conditions, &self.host.limits)?], Timestamp::default());
         let append = pb::AppendRecords { batch: batch.bytes().clone(), crc: batch.crc() };
-        let outcome = match self.request(node, (topic, id), peer_request::Body::Append(append)).await? {
+        let outcome = match self.request(node, partition, peer_request::Body::Append(append)).await? {
             peer_response::Body::Append(answer) => answer.outcome,
             _ => None,
         };
+
+        let NamedPartition { topic, id } = partition;
         ForwardedAppend { node, topic, partition: id.partition(), count: batch.records(), conditions }.decode(outcome)
     }
 
     async fn request(
         &self,
         node: NodeId,
-        (topic, id): (&str, PartitionId),
+        partition: NamedPartition<'_>,
         request: peer_request::Body,
     ) -> Result<peer_response::Body, LogError> {
-        let not_open = || LogError::Unavailable(format!("{topic}/{} is not open on node {node}", id.partition()));
+        let not_open = || LogError::Unavailable(format!("{partition} is not open on node {node}"));
         let link = self.host.peers.bulk(node).ok_or_else(not_open)?;
         if let Some(session) = link.session() {
             // Otherwise the queue of a slow connection would fill with attempts that were given up.
             session.wait_for_room().await;
         }
-        link.request(id, request, self.host.timing.append_timeout).await.map_err(|error| match error {
+
+        link.request(partition.id, request, self.host.timing.append_timeout).await.map_err(|error| match error {
             PeerError::NotConnected(_) | PeerError::OwnDiskStuck(_) | PeerError::Unavailable(..) => {
                 LogError::Unavailable(error.to_string())
             }
@@ -273,7 +302,7 @@ impl Partition {
     pub(crate) async fn answer_append(&self, append: pb::AppendRecords) -> pb::RecordsAppended {
         let appended = match decode(append) {
             Ok((records, options)) => self.append_with(&records, &options).await,
-            // Damaged on the way. The sender still has the records.
+            // The batch was damaged on the way. The sender still has the records.
             Err(damage) => Err(LogError::Unavailable(damage.to_string())),
         };
         pb::RecordsAppended { outcome: Some(outcome::encode(appended)) }

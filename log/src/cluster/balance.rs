@@ -52,19 +52,23 @@ impl LeadershipBalancer {
         let began = Instant::now();
         let mut stability: BTreeMap<NodeId, Stability> = BTreeMap::new();
         let mut offered: BTreeMap<PartitionId, Duration> = BTreeMap::new();
+
         for round in 0.. {
             world::sleep(BALANCE_INTERVAL).await;
             let now = began.elapsed();
+
             // A node behind a broken link gets no leadership back.
             let detours = self.peers.router().detours();
             for (node, healthy) in self.vitals.peers_health() {
                 stability.entry(node).or_default().observe(healthy && !detours.contains_key(&node), now);
             }
             offered.retain(|_, when| now - *when < OFFER_RETRY);
+
             // An unhealthy node follows other rules (`health::watch`), and a stopping one hands over everything.
             if !self.vitals.own_condition().is_healthy() {
                 continue;
             }
+
             let is_stable = |node| stability.get(&node).is_some_and(|stability| stability.is_stable(now));
             for (partition, to) in self.misplaced(round, &is_stable, &offered).into_iter().take(TRANSFERS_PER_ROUND) {
                 tracing::info!(partition = %partition.name(), to, "transferring leadership to the preferred node");
@@ -74,7 +78,7 @@ impl LeadershipBalancer {
         }
     }
 
-    /// The partitions that this node leads and another should, with that node.
+    /// The partitions that this node leads although another node should, each with that node.
     fn misplaced(
         &self,
         round: usize,
@@ -114,25 +118,26 @@ impl LeadershipBalancer {
         let mut offered: BTreeMap<PartitionId, Duration> = BTreeMap::new();
         loop {
             let now = began.elapsed();
-            let mut open = 0;
+            let mut remaining = 0;
             for partition in self.hosted.all() {
                 partition.set_elections_enabled(false);
                 let Some(candidates) = self.candidates(&partition, &|_| true) else { continue };
                 let Some(to) = successor(&partition.order(), &candidates, last_index(&partition)) else { continue };
-                open += 1;
-                if open <= MAX_TRANSFERS
+                remaining += 1;
+                if remaining <= MAX_TRANSFERS
                     && offered.get(&partition.id()).is_none_or(|when| now - *when > TRANSFER_TIMEOUT)
                 {
                     offered.insert(partition.id(), now);
                     partition.transfer_leadership(to).await;
                 }
             }
-            if open == 0 {
+
+            if remaining == 0 {
                 tracing::info!(took = ?now, leads = offered.len(), "leadership transfer is complete");
                 return;
             }
             if now > DRAIN_TIMEOUT {
-                tracing::warn!(after = ?now, leads = open, "stopping while still leading partitions: no replica took over in time");
+                tracing::warn!(after = ?now, leads = remaining, "stopping while still leading partitions: no replica took over in time");
                 return;
             }
             world::sleep(POLL_INTERVAL).await;

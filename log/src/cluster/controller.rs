@@ -5,7 +5,7 @@
 //! step.
 //!
 //! **Invariant**: only the founders of a Raft group start it, all with the same members. Any other node waits until the
-//! group adds it: if it started one by itself, that would have another first entry with the same log id.
+//! group adds it: a second group that it started by itself would have another first entry with the same log id.
 use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members, voters::MAX_VOTERS};
 use crate::{
     address::NodeAddress,
@@ -67,10 +67,16 @@ pub(crate) struct Controller {
     protocol: u32,
     data: Mutex<DataDir>,
     step: Mutex<&'static str>,
-    /// Partitions that cannot be opened until an entry is repaired, each with its name and the reason.
-    damaged: Mutex<BTreeMap<PartitionId, (String, String)>>,
+    damaged: Mutex<BTreeMap<PartitionId, DamagedPartition>>,
     /// Locked while partitions are opened and closed, and while `retention` works on the files of one.
     pub(super) files: tokio::sync::Mutex<()>,
+}
+
+/// A partition that cannot be opened until one of its entries is repaired.
+pub(crate) struct DamagedPartition {
+    /// `topic/partition`.
+    pub name: String,
+    pub reason: String,
 }
 
 /// The value of [`Controller::step`] once the node is part of the cluster.
@@ -86,7 +92,7 @@ struct Plan {
     /// The nodes that may start its Raft group.
     founders: Vec<NodeId>,
     options: FoldOptions,
-    /// It is a partition of a service, so it needs a machine.
+    /// The partition belongs to a service, so it needs a machine.
     is_of_service: bool,
     deployment: Deployment,
     /// The term from which this node goes on without the other replicas, which are lost.
@@ -143,6 +149,7 @@ impl Controller {
         if self.step() == RUNNING && self.hosted.partition(PartitionId::CLUSTER).is_some_and(follows) {
             return Ok(());
         }
+
         let node = self.host.node;
         Err(LogError::Unavailable(format!(
             "node {node} may not know all topics: it is starting, or _cluster/0 has no leader"
@@ -165,12 +172,12 @@ impl Controller {
         *self.step.lock().expect("copying does not panic") = step;
     }
 
-    /// The partitions that wait for the repair of an entry, each with its name and the reason.
-    pub(crate) fn damaged(&self) -> MutexGuard<'_, BTreeMap<PartitionId, (String, String)>> {
+    /// The partitions that wait for the repair of an entry.
+    pub(crate) fn damaged(&self) -> MutexGuard<'_, BTreeMap<PartitionId, DamagedPartition>> {
         self.damaged.lock().expect("bookkeeping does not panic")
     }
 
-    /// Resolves when one of these partitions may open, because more than `resolved` damaged entries are resolved.
+    /// Resolves when a damaged partition may open, because more than `resolved` damaged entries are resolved.
     async fn repaired(&self, resolved: u64) {
         loop {
             let changed = self.host.wal.damage().changed();
@@ -195,15 +202,64 @@ impl Controller {
     /// # Errors
     /// The reason for which the node must halt.
     pub(crate) async fn run(self: Arc<Self>, machines: MachineFactory) -> Result<Infallible, Halt> {
-        if !self.data().identity.joined {
-            // The cluster has given a free id to a node that joins it later.
-            if !self.members.has_joined() {
-                self.set_step("asking every other node whether this node's id is free");
-                self.host.peers.wait_until_accepted().await;
+        self.join_once().await?;
+        self.open_cluster_partition().await?;
+        drop(world::spawn(self.clone().register()));
+        drop(world::spawn(self.clone().raise_protocol()));
+
+        let mut seen = None;
+        let mut resolved = 0;
+        loop {
+            let changed = self.map.wait(|map| (seen != Some(map.next)).then(|| self.view(map)));
+            let MapView { next, is_removed, plans } =
+                match world::select2(pin!(changed), pin!(self.repaired(resolved))).await {
+                    Select2::First(view) => view,
+                    Select2::Second(()) => self.view(&self.map.get()),
+                };
+
+            // After a repair, all damaged partitions are tried again.
+            let resolved_before = std::mem::replace(&mut resolved, self.host.wal.damage().resolved());
+            self.damaged().retain(|id, _| plans.contains_key(id) && resolved == resolved_before);
+            seen = Some(next);
+
+            if is_removed {
+                return Err(Halt::removed(self.host.node));
             }
-            let joined = self.data().set_joined(&self.host.env.disk);
-            joined.map_err(|error| Halt::DiskFailed(error.to_string()))?;
+            self.update_members();
+            self.map.get().check_protocol(self.protocol).map_err(|error| Halt::UnknownEntry(error.to_string()))?;
+            if self.is_downgraded() {
+                // Wait until the map has this build's registration. A version raised before that may be unknown to this
+                // build.
+                continue;
+            }
+
+            let here = plans.keys().copied().collect();
+            self.reconcile(plans, &machines).await?;
+            self.forget_views(next, here);
+            if self.is_known() {
+                self.set_step(RUNNING);
+            }
         }
+    }
+
+    /// Marks the data directory as part of the cluster, unless an earlier run has done so.
+    async fn join_once(&self) -> Result<(), Halt> {
+        if self.data().identity.joined {
+            return Ok(());
+        }
+
+        // A node that joins a running cluster need not ask: the cluster has given it a free id.
+        if !self.members.has_joined() {
+            self.set_step("asking every other node whether this node's id is free");
+            self.host.peers.wait_until_accepted().await;
+        }
+
+        let joined = self.data().set_joined(&self.host.env.disk);
+        joined.map_err(|error| Halt::DiskFailed(error.to_string()))
+    }
+
+    /// Opens `_cluster/0`, which recovers the cluster map.
+    async fn open_cluster_partition(&self) -> Result<(), Halt> {
         self.set_step("recovering the cluster map");
         let order = self.members.active();
         let founders = self.members.founders().iter().copied().take(MAX_VOTERS).collect();
@@ -216,39 +272,10 @@ impl Controller {
             deployment: Deployment::default(),
             forced_term: None,
         };
+
         self.open(PartitionId::CLUSTER, plan, Some(self.map.machine())).await?;
         self.announce_opened();
-        drop(world::spawn(self.clone().register()));
-        drop(world::spawn(self.clone().raise_protocol()));
-        let mut seen = None;
-        let mut resolved = 0;
-        loop {
-            let changed = self.map.wait(|map| (seen != Some(map.next)).then(|| self.view(map)));
-            let MapView { next, is_removed, plans } =
-                match world::select2(pin!(changed), pin!(self.repaired(resolved))).await {
-                    Select2::First(view) => view,
-                    Select2::Second(()) => self.view(&self.map.get()),
-                };
-            let resolved_before = std::mem::replace(&mut resolved, self.host.wal.damage().resolved());
-            self.damaged().retain(|id, _| plans.contains_key(id) && resolved == resolved_before);
-            seen = Some(next);
-            if is_removed {
-                return Err(Halt::removed(self.host.node));
-            }
-            self.update_members();
-            self.map.get().check_protocol(self.protocol).map_err(Halt::UnknownEntry)?;
-            if self.is_downgraded() {
-                // Wait until the map has this build's registration. A version raised before that may be unknown to this
-                // build.
-                continue;
-            }
-            let here = plans.keys().copied().collect();
-            self.reconcile(plans, &machines).await?;
-            self.forget_views(next, here);
-            if self.is_known() {
-                self.set_step(RUNNING);
-            }
-        }
+        Ok(())
     }
 
     fn view(&self, map: &Map) -> MapView {
@@ -289,6 +316,12 @@ impl Controller {
 
     async fn reconcile(&self, plans: Plans, machines: &MachineFactory) -> Result<(), Halt> {
         let _files = self.files.lock().await;
+        self.update_open_partitions(&plans).await;
+        self.open_missing_partitions(plans, machines).await
+    }
+
+    /// Passes the new plans to the open partitions. Closes partitions that have no plan, or must be opened again as forced.
+    async fn update_open_partitions(&self, plans: &Plans) {
         for partition in self.hosted.all() {
             let id = partition.id();
             match plans.get(&id) {
@@ -306,30 +339,38 @@ impl Controller {
                 }
             }
         }
+    }
+
+    /// Opens the planned partitions that do not run yet, except those that wait for a repair.
+    async fn open_missing_partitions(&self, plans: Plans, machines: &MachineFactory) -> Result<(), Halt> {
         let mut opened = false;
         for (id, plan) in plans {
-            if self.hosted.partition(id).is_none() && !self.damaged().contains_key(&id) {
-                let name = format!("{}/{}", plan.topic, id.partition());
-                let mut machine = machines.make(&plan.topic, id);
-                machine.iter_mut().for_each(|machine| machine.set_deployment(&plan.deployment));
-                let damage = self.host.wal.damage();
-                let resolved = self.host.wal.damage().resolved();
-                match self.open(id, plan, machine).await {
-                    Ok(()) => opened = true,
-                    // Other nodes may have the same damage, so they cannot all halt (P5).
-                    Err(Halt::Corrupt(why)) if damage.has_payload_of(id) || damage.resolved() > resolved => {
-                        tracing::error!(
-                            partition = name,
-                            why,
-                            "a partition stays closed until another node has its damaged entry"
-                        );
-                        self.host.checkpoints.unwatch(id);
-                        self.damaged().insert(id, (name, why));
-                    }
-                    Err(halt) => return Err(halt),
+            if self.hosted.partition(id).is_some() || self.damaged().contains_key(&id) {
+                continue;
+            }
+
+            let name = format!("{}/{}", plan.topic, id.partition());
+            let mut machine = machines.make(&plan.topic, id);
+            machine.iter_mut().for_each(|machine| machine.set_deployment(&plan.deployment));
+
+            let damage = self.host.wal.damage();
+            let resolved = damage.resolved();
+            match self.open(id, plan, machine).await {
+                Ok(()) => opened = true,
+                // Other nodes may have the same damage, so they cannot all halt (P5).
+                Err(Halt::Corrupt(why)) if damage.has_payload_of(id) || damage.resolved() > resolved => {
+                    tracing::error!(
+                        partition = name,
+                        why,
+                        "a partition stays closed until another node has its damaged entry"
+                    );
+                    self.host.checkpoints.unwatch(id);
+                    self.damaged().insert(id, DamagedPartition { name, reason: why });
                 }
+                Err(halt) => return Err(halt),
             }
         }
+
         if opened {
             self.announce_opened();
         }
@@ -342,7 +383,7 @@ impl Controller {
     }
 
     /// Removes partitions from the views that are not `here`: they were deleted or have moved away. A map that ends
-    /// before `next` does not know later topics, so they stay.
+    /// before `next` does not know later topics, so their partitions stay.
     fn forget_views(&self, next: Offset, here: BTreeSet<PartitionId>) {
         self.host.views.forget(move |id| id.topic() != 0 && u64::from(id.topic()) <= next && !here.contains(&id));
     }
@@ -359,6 +400,7 @@ impl Controller {
             let forced = raft::become_sole_member(&self.host.wal.partition(id), self.host.node, term, Vec::new()).await;
             forced.map_err(|error| Halt::DiskFailed(error.to_string()))?;
         }
+
         let Plan { topic, order, founders, options, is_of_service, .. } = plan;
         let lacks_service = is_of_service && machine.is_none();
         let partition = Partition::open(self.host.clone(), id, topic, order, options, machine, lacks_service).await?;
@@ -366,6 +408,7 @@ impl Controller {
         if lacks_service {
             tracing::warn!(partition = %partition.name(), "this node does not run the service, so it writes no checkpoints of it");
         }
+
         let is_founder = founders.contains(&self.host.node);
         if is_founder {
             partition.expect_founders(&founders);
@@ -399,8 +442,8 @@ impl Controller {
         map.nodes.get(&self.host.node) == Some(&self.registration())
     }
 
-    /// Whether the map has this node with its addresses and services, and with no event format that it cannot read. Then it can
-    /// work while the map has no majority.
+    /// Whether the map has this node with its addresses and services, and with no event format that this build cannot read. Then the
+    /// node can work while the map has no majority.
     fn is_known(&self) -> bool {
         let own = self.registration();
         self.map.get().registration(self.host.node).is_some_and(|known| {
@@ -419,18 +462,21 @@ impl Controller {
         loop {
             let found = self.map.wait(|map| self.is_registered(map).then_some(()));
             if world::timeout(pause, found).await.is_ok() {
-                // Otherwise a rollback after a crash would find its own old registration, and be ready while this one still counts.
+                // Otherwise an older build that starts after a crash would find its own old registration, and would be ready while
+                // the registration of this build still counts.
                 if self.builds.iter().any(|build| build.event_format > 1) {
                     self.host.wal.write_committed_positions();
                 }
                 self.map.wait(|map| (!self.is_registered(map)).then_some(())).await;
             }
+
             if self.step() != RUNNING || !self.is_known() {
                 self.set_step("registering with the cluster");
             }
             if let Some(conflict) = self.members.address_conflict(self.host.node) {
                 tracing::warn!("{conflict}");
             }
+
             if let Err(error) = self.propose(Event::NodeRegistered(self.registration())).await {
                 tracing::debug!(%error, "registration failed, retrying");
             }
@@ -441,11 +487,7 @@ impl Controller {
     /// Raises the cluster's protocol version when all nodes know a later one. Only the leader of `_cluster/0` does so.
     async fn raise_protocol(self: Arc<Self>) -> Infallible {
         loop {
-            let later = |map: &Map| {
-                let known = map.common_protocol(self.members.active_in(map));
-                (known > map.protocol()).then_some(known)
-            };
-            let protocol = self.map.wait(later).await;
+            let protocol = self.map.wait(|map| self.later_protocol(map)).await;
             let leader = self.hosted.partition(PartitionId::CLUSTER).and_then(|cluster| cluster.info().leader);
             if leader == Some(self.host.node) {
                 match self.propose(Event::ProtocolRaised(ProtocolRaised { protocol })).await {
@@ -455,5 +497,11 @@ impl Controller {
             }
             world::sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// The protocol version that all active members know, if it is later than the one in use.
+    fn later_protocol(&self, map: &Map) -> Option<u32> {
+        let known = map.common_protocol(self.members.active_in(map));
+        (known > map.protocol()).then_some(known)
     }
 }

@@ -32,7 +32,7 @@ impl HostedPartitions {
         self.lock().values().cloned().collect()
     }
 
-    /// Those of these partitions that do not run here.
+    /// The partitions among `ids` that do not run on this node.
     pub(crate) fn others(&self, mut ids: Vec<PartitionId>) -> Vec<PartitionId> {
         let partitions = self.lock();
         ids.retain(|id| !partitions.contains_key(id));
@@ -61,7 +61,8 @@ impl HostedPartitions {
         others
     }
 
-    /// Lets replication to a peer resume when the link to it opens. Weak, because partitions hold the links.
+    /// Lets replication to a peer resume when the link to it opens. The callback holds a weak reference, because
+    /// partitions hold the links.
     pub(crate) fn on_connect(self: &Arc<Self>) -> OnConnect {
         let hosted = Arc::downgrade(self);
         Arc::new(move |peer| {

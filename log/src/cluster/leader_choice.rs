@@ -19,9 +19,9 @@ const RESET_FACTOR: u32 = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub node: NodeId,
-    /// It is connected, and its disk and clock are fine.
+    /// The node is connected, and its disk and clock are fine.
     pub healthy: bool,
-    /// It has been healthy for long enough.
+    /// The node has been healthy for long enough.
     pub stable: bool,
     /// Index of the last entry that it is known to have.
     pub matched: u64,
@@ -44,11 +44,11 @@ pub(super) fn is_caught_up(matched: u64, last: u64) -> bool {
 pub(super) fn preferred_leader(me: NodeId, order: &[NodeId], candidates: &[Candidate], last: u64) -> Option<NodeId> {
     let place = order.iter().position(|node| *node == me)?;
     let preferred = order[..place].iter();
-    let could = |node: &&NodeId| {
+    let can_lead = |node: &&NodeId| {
         let candidate = candidates.iter().find(|candidate| candidate.node == **node);
         candidate.is_some_and(|candidate| candidate.stable && candidate.healthy && candidate.is_caught_up(last))
     };
-    preferred.filter(could).copied().next()
+    preferred.filter(can_lead).copied().next()
 }
 
 /// The node that should take over from a stopping leader: the first healthy replica in placement order that has caught

@@ -38,6 +38,7 @@ impl LeaderSearch {
         let leader = leader.filter(|_| self.failures.is_multiple_of(2));
         // Different nodes begin at different replicas.
         let turn = (me as usize + self.turns).checked_rem(replicas.len())?;
+
         let known = self.hint.take().or(leader);
         self.turns += usize::from(known.is_none());
         self.last = known.or(Some(replicas[turn]));
@@ -55,13 +56,13 @@ impl LeaderSearch {
         next
     }
 
-    /// Whether the last node is from [`LeaderSearch::next_of_last_round`].
+    /// Whether the last selected node came from [`LeaderSearch::next_of_last_round`].
     pub fn is_in_last_round(&self) -> bool {
         !self.last_round.is_empty()
     }
 
     /// Records a failed attempt, and returns the pause before the next one. `hint` is the leader, if the answer named one.
-    /// There is no pause when the first answer does.
+    /// There is no pause if the first answer names the leader.
     pub fn failed(&mut self, hint: Option<NodeId>) -> Duration {
         self.failures += 1;
         self.hint = hint;

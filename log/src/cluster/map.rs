@@ -13,7 +13,7 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_proto::{
-    Record, Timestamp,
+    Timestamp,
     v1::{self as pb, ClusterEvent, cluster_event::Event},
 };
 use prost::Message as _;
@@ -37,9 +37,9 @@ pub(crate) use replay::MapReplay;
 /// Why the partitions of a node are being moved away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Departure {
-    /// An operator removes it.
+    /// An operator removes the node.
     Leaving,
-    /// This node has taken its address.
+    /// The node with this id has taken its address.
     Replaced(NodeId),
 }
 
@@ -78,15 +78,7 @@ impl Map {
         self.next = offset + 1;
         match event {
             Event::NodeRegistered(node) => self.register(node),
-            Event::TopicCreated(topic) => {
-                // Ids start at 1: topic 0 is `_cluster`.
-                let id = u32::try_from(offset + 1).expect("the cluster map has fewer than 2^32 changes");
-                let mut replicas = topic.partitions.iter().flat_map(|placed| &placed.replicas);
-                // A partition that was placed on a node that has left since might never start.
-                if !replicas.any(|node| self.removed.contains_key(node)) {
-                    self.topics.entry(topic.name.clone()).or_insert_with(|| TopicPlan::new(id, topic));
-                }
-            }
+            Event::TopicCreated(topic) => self.create_topic(topic, offset),
             Event::TopicDeleted(deleted) => self.topics.retain(|_, topic| topic.id != deleted.topic_id),
             Event::ProtocolRaised(pb::ProtocolRaised { protocol }) => self.raise_protocol(protocol),
             Event::AccessGranted(granted) => self.access.grant(granted),
@@ -111,22 +103,38 @@ impl Map {
                     plan.reach_target(version);
                 }
             }
-            Event::TopicAltered(pb::TopicAltered { name, topic_id, replication, retention, alterations }) => {
-                if let Some(topic) = self.topics.get_mut(&name).filter(|topic| topic.id == topic_id)
-                    && alterations.is_none_or(|seen| seen == topic.alterations)
-                {
-                    topic.alterations = topic.alterations.wrapping_add(1);
-                    topic.replication = if replication > 0 { replication } else { topic.replication };
-                    topic.retention = retention.map_or(topic.retention, Into::into);
-                }
-            }
+            Event::TopicAltered(altered) => self.alter_topic(altered),
             Event::PartitionForced(forced) => self.force(forced, offset),
             Event::ClusterRestored(restored) => self.restore(restored, offset),
             Event::ClusterResumed(pb::ClusterResumed { time }) => {
-                (self.is_held, self.resumed_at) = (false, Timestamp(time))
+                self.is_held = false;
+                self.resumed_at = Timestamp(time);
             }
         }
+
         self.update_deployments();
+    }
+
+    fn create_topic(&mut self, topic: pb::TopicCreated, offset: Offset) {
+        // Ids start at 1: topic 0 is `_cluster`.
+        let id = u32::try_from(offset + 1).expect("the cluster map has fewer than 2^32 changes");
+
+        // A partition that was placed on a node that has left since might never start.
+        let mut replicas = topic.partitions.iter().flat_map(|placed| &placed.replicas);
+        if !replicas.any(|node| self.removed.contains_key(node)) {
+            self.topics.entry(topic.name.clone()).or_insert_with(|| TopicPlan::new(id, topic));
+        }
+    }
+
+    fn alter_topic(&mut self, altered: pb::TopicAltered) {
+        let pb::TopicAltered { name, topic_id, replication, retention, alterations } = altered;
+        if let Some(topic) = self.topics.get_mut(&name).filter(|topic| topic.id == topic_id)
+            && alterations.is_none_or(|seen| seen == topic.alterations)
+        {
+            topic.alterations = topic.alterations.wrapping_add(1);
+            topic.replication = if replication > 0 { replication } else { topic.replication };
+            topic.retention = retention.map_or(topic.retention, Into::into);
+        }
     }
 
     /// Replaces all nodes by the first one of a new cluster.
@@ -135,6 +143,7 @@ impl Map {
             self.removed.insert(id, Timestamp(restored.time));
             self.removed_incarnations.insert(id, old.incarnation);
         }
+
         let id = restored.node;
         let incarnation = restored.incarnation.clone();
         self.nodes.insert(id, pb::NodeRegistered { id, incarnation, ..pb::NodeRegistered::default() });
@@ -142,6 +151,7 @@ impl Map {
             plan.set_target(vec![id], offset);
             plan.reach_target(offset);
         }
+
         self.departing.clear();
         self.joined.clear();
         // The backup lacks later revocations.
@@ -178,6 +188,7 @@ impl Map {
         if node.incarnation.is_empty() || self.node_with(&node.incarnation).is_some() {
             return;
         }
+
         node.id = next.max(least_id);
         let is_replaced = matches!(self.departing.get(&replaces), Some(Departure::Replaced(_)));
         if self.nodes.contains_key(&replaces) && !is_replaced {
@@ -186,12 +197,13 @@ impl Map {
             // Several members may admit nodes at the same time.
             return;
         }
+
         self.joined.insert(node.id);
         self.nodes.insert(node.id, node);
     }
 
-    /// Whether an operator may remove a node: one at a time, and never the last one. Checked here, too, because two may
-    /// be proposed at the same time.
+    /// Whether an operator may remove a node: one at a time, and never the last one. Checked here, too, because two removals
+    /// may be proposed at the same time.
     fn can_leave(&self, node: NodeId) -> bool {
         let mut others = self.nodes.keys().filter(|other| **other != node);
         self.stays(node)
@@ -200,7 +212,7 @@ impl Map {
     }
 
     fn remove(&mut self, node: NodeId, time: Timestamp) {
-        // It may stay after all, or have got a partition meanwhile.
+        // Since the proposal, the node may have been kept after all, or may have got a partition.
         if self.is_unused(node) && self.departing.remove(&node).is_some() {
             self.joined.remove(&node);
             let incarnation = self.nodes.remove(&node).map(|node| node.incarnation).unwrap_or_default();
@@ -212,8 +224,9 @@ impl Map {
     fn plan(&mut self, planned: pb::PartitionPlanned, offset: Offset) {
         let pb::PartitionPlanned { topic_id, partition, replicas, replaces } = planned;
         let Some(plan) = partition_plan(&mut self.topics, topic_id, partition) else { return };
+
         let are_distinct = replicas.iter().collect::<BTreeSet<_>>().len() == replicas.len();
-        // Not a node that has left since.
+        // A node may have left since the proposal.
         let are_members = replicas.iter().all(|node| self.nodes.contains_key(node) || plan.hosts.contains(node));
         let is_new = plan.version == replaces && plan.order() != replicas;
         if is_new && are_members && are_distinct && !replicas.is_empty() {
@@ -259,8 +272,8 @@ impl Map {
         !partitions.any(|plan| plan.hosts.contains(&node))
     }
 
-    /// Whether a member may vote in `_cluster/0`. One that nobody needs any more does not: it would count for the majority
-    /// that has to remove it.
+    /// Whether a member may vote in `_cluster/0`. A member that no partition needs any more does not: it would count for the
+    /// majority that has to remove it.
     pub(crate) fn is_active(&self, member: NodeId) -> bool {
         match self.departing.get(&member) {
             None => true,
@@ -278,7 +291,7 @@ impl Map {
         self.stays(node) && self.nodes.get(&node).is_some_and(runs)
     }
 
-    /// Whether a node has announced its services, and that of a topic is not among them.
+    /// Whether a node has announced its services, and the service of the topic is not among them.
     pub(crate) fn lacks_service(&self, topic: &TopicPlan, node: NodeId) -> bool {
         topic
             .service
@@ -292,7 +305,7 @@ impl Map {
         self.departing.contains_key(&node) || self.lacks_service(topic, node)
     }
 
-    /// As [`PartitionPlan::order`], with nodes that lack the service last. As leaders they cannot execute commands.
+    /// As [`PartitionPlan::order`], with nodes that lack the service last. As leaders they could not execute commands.
     pub(crate) fn leader_order(&self, topic: &TopicPlan, plan: &PartitionPlan) -> Vec<NodeId> {
         let mut order = plan.order().to_vec();
         order.sort_by_key(|node| self.lacks_service(topic, *node));
@@ -316,14 +329,15 @@ impl Map {
         nodes.iter().map(|node| self.zone_peers(*node, nodes)).sum::<usize>() / 2
     }
 
-    /// Number of replicas that a partition should have if it has these. The default grows with the number of nodes, and
-    /// shrinks only if a node departs and no other one may take its place.
+    /// Number of replicas that a partition should have, given its current `replicas`. The default grows with the number of
+    /// nodes, and shrinks only if a node departs and no other node may take its place.
     pub(crate) fn wanted_replicas(&self, topic: &TopicPlan, replicas: &[NodeId]) -> usize {
         let hosts = self.nodes.keys().filter(|node| self.may_host(topic, **node));
         if topic.replication > 0 {
             // A restored cluster begins with one node.
             return hosts.count().max(replicas.len()).min(topic.replication as usize);
         }
+
         let staying = replicas.iter().filter(|node| !self.departing.contains_key(node));
         hosts.take(REPLICATION as usize).count().max(staying.count())
     }
@@ -396,7 +410,7 @@ struct MapUpdater {
 impl Machine for MapUpdater {
     fn apply(&mut self, CommittedEntry { base, batch, .. }: CommittedEntry<'_>) {
         match cluster_events(base, batch) {
-            Ok(facts) => facts.into_iter().for_each(|(offset, event)| self.map.get().apply(offset, event)),
+            Ok(events) => events.into_iter().for_each(|(offset, event)| self.map.get().apply(offset, event)),
             // Skipping an event of a later version would make the maps of the nodes differ.
             Err(what) => self.map.halter.halt(Halt::UnknownEntry(format!("_cluster/0: {what}"))),
         }
@@ -431,12 +445,17 @@ impl Machine for MapUpdater {
 /// The events in a batch of `_cluster/0`. The error names an event that this build does not know.
 pub(crate) fn cluster_events(base: Offset, batch: &Batch) -> Result<Vec<(Offset, Event)>, String> {
     let records = batch.decode(base).map_err(|error| format!("batch at offset {base}: {error}"))?;
-    let fact = |record: Record| match decode_exact::<ClusterEvent>(&record.value[..]).map(|fact| fact.event) {
-        Ok(Some(event)) => Ok((record.offset, event)),
-        Ok(None) => Err(format!("empty cluster event at offset {}", record.offset)),
-        Err(error) => Err(format!("cluster event at offset {}: {error}", record.offset)),
-    };
-    records.into_iter().map(fact).collect()
+
+    let mut events = Vec::with_capacity(records.len());
+    for record in records {
+        let offset = record.offset;
+        match decode_exact::<ClusterEvent>(&record.value[..]).map(|decoded| decoded.event) {
+            Ok(Some(event)) => events.push((offset, event)),
+            Ok(None) => return Err(format!("empty cluster event at offset {offset}")),
+            Err(error) => return Err(format!("cluster event at offset {offset}: {error}")),
+        }
+    }
+    Ok(events)
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@ impl Members {
         let is_member = |node: &NodeId| *node == config.node || met.is_none_or(|met| met.contains(node));
         let mut listed: Vec<NodeId> = config.nodes.iter().map(|node| node.id).filter(is_member).collect();
         listed.sort_unstable();
+
         let at_join = config.joined.as_ref().map(|joined| joined.nodes.clone()).unwrap_or_default();
         let has_joined = config.joined.is_some();
         Arc::new(Members { map, configured: config.nodes.clone(), listed, at_join, has_joined })
@@ -41,14 +42,15 @@ impl Members {
         if self.has_joined { &[] } else { &self.listed }
     }
 
-    /// All members, by id. Addresses of the configuration win over registered ones, and those over the ones from the
-    /// time when this node joined.
+    /// All members, by id. A configured address wins over a registered one, and a registered address wins over the one
+    /// from the time when this node joined.
     pub(crate) fn all_in(&self, map: &Map) -> Vec<NodeAddress> {
         let registered: Vec<NodeAddress> = map.nodes.values().cloned().map(NodeAddress::from_wire).collect();
         let mut members: BTreeMap<NodeId, NodeAddress> = BTreeMap::new();
         for node in self.configured.iter().chain(&registered).chain(&self.at_join) {
             members.entry(node.id).and_modify(|known| complete(known, node)).or_insert_with(|| node.clone());
         }
+
         let ids = self.ids_in(map);
         members.retain(|id, _| ids.contains(id));
         members.into_values().collect()
@@ -68,7 +70,7 @@ impl Members {
         self.all().into_iter().find(|member| member.id == node)
     }
 
-    /// Says so if the configuration has another address for a node than the map. Then it may not be reached.
+    /// A warning if the configuration and the map have different addresses for a node. That node may be unreachable.
     pub(crate) fn address_conflict(&self, node: NodeId) -> Option<String> {
         let configured = &self.configured.iter().find(|known| known.id == node)?.peer;
         let registered = self.map.get().nodes.get(&node)?.peer.clone();

@@ -27,7 +27,7 @@
 //! - [`voters`] chooses the members that vote in `_cluster/0`.
 //! - [`retention`] frees disk space: it applies the retention of topics, and removes replicas that have left this node.
 //! - [`members`] are the nodes of the cluster. A cluster begins with the configured ones. Before such a node starts any
-//!   Raft group, it asks every other one whether its id is free ([`controller`]). After that it needs only a majority.
+//!   Raft group, it asks every other node whether its id is free ([`controller`]). After that it needs only a majority.
 mod admission;
 mod appender;
 mod balance;
@@ -48,16 +48,16 @@ mod voters;
 pub use leader_search::LeaderSearch;
 pub use mover::Move;
 
-pub(crate) use appender::Appender;
+pub(crate) use appender::{Appender, NamedPartition};
 pub(crate) use balance::LeadershipBalancer;
-pub(crate) use controller::{Controller, DataDir, RUNNING};
+pub(crate) use controller::{Controller, DamagedPartition, DataDir, RUNNING};
 pub(crate) use hosted::HostedPartitions;
 #[cfg(feature = "testing")]
 pub(crate) use map::cluster_events;
 pub(crate) use map::{ClusterMap, Departure, Map, MapReplay, PartitionPlan, TopicPlan};
 pub(crate) use members::Members;
 pub(crate) use mover::Mover;
-pub(crate) use placement::{REPLICATION, candidates, check_topic, place, runs_service};
+pub(crate) use placement::{Candidates, REPLICATION, candidates, check_topic, place, runs_service};
 pub(crate) use planner::{Planner, pending_moves, waiting_moves};
 pub(crate) use removal::{LostPartition, check_keeping, check_removal, lost_in_move, lost_partitions};
 pub(crate) use retention::RetentionTask;

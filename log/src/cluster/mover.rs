@@ -50,7 +50,7 @@ pub struct Move {
 
 /// Pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The same for [`QUICK_ROUNDS`] after a step has succeeded, because the next one may be possible soon.
+/// The pause for [`QUICK_ROUNDS`] rounds after a step has succeeded, because the next step may be possible soon.
 const QUICK_INTERVAL: Duration = Duration::from_millis(50);
 const QUICK_ROUNDS: u32 = 10;
 /// Pause before a transfer of leadership that did not succeed is tried again.
@@ -77,7 +77,7 @@ struct RunningMove {
     offered: Option<Instant>,
 }
 
-/// The plan for a partition, and its replicas until that is reached.
+/// The plan for a partition, and the replicas that it has until the plan is reached.
 struct Target {
     from: Vec<NodeId>,
     plan: GroupPlan,
@@ -86,7 +86,7 @@ struct Target {
 /// A step that can be taken now.
 struct PossibleStep {
     partition: Partition,
-    /// The membership from which it was decided.
+    /// The membership from which the step was decided.
     membership: GroupMembership,
     plan: GroupPlan,
     step: Step,
@@ -107,6 +107,7 @@ impl Mover {
                 self.lock().clear();
                 return;
             }
+
             let steps = self.still_planned(self.possible_steps(round)).await;
             let steps: Vec<_> = steps.into_iter().map(|step| self.take(step)).collect();
             let has_succeeded = join_all(steps).await.contains(&true);
@@ -132,6 +133,7 @@ impl Mover {
         let is_map_current = self.is_map_current();
         let mut moves = self.lock();
         let mut before = std::mem::take(&mut *moves);
+
         let mut steps = Vec::new();
         for partition in partitions {
             let id = partition.id();
@@ -141,13 +143,15 @@ impl Mover {
             if is_placed || partition.leader_term().is_none() {
                 continue;
             }
-            // So that every round continues the move.
+
+            // Every round looks at the partitions that are awake, so the move continues.
             partition.wake();
             let Some(view) = self.view(&partition, plan) else { continue };
             let step = match is_map_current {
                 true => next_step(&view),
                 false => Step::Wait("this node does not hear the leader of _cluster/0".into()),
             };
+
             let running = before.remove(&id);
             let began = running.as_ref().map_or_else(Instant::now, |running| running.began);
             let mut offered = running.and_then(|running| running.offered);
@@ -160,6 +164,7 @@ impl Mover {
             if matches!(step, Step::HandOver(_)) && is_possible {
                 offered = Some(Instant::now());
             }
+
             moves.insert(id, RunningMove { status, began, offered });
             if is_possible {
                 steps.push(PossibleStep { partition, membership: view.membership, plan: view.plan, step });
@@ -174,6 +179,7 @@ impl Mover {
         let voters = hosted.partition(PartitionId::CLUSTER).map(|cluster| cluster.membership().voters);
         let from: Vec<NodeId> = voters.into_iter().flatten().next_back().unwrap_or_default().into_iter().collect();
         let absences = self.observe_absences();
+
         let map = map.get();
         let mut targets = BTreeMap::new();
         if let Some(absences) = absences {
@@ -182,6 +188,7 @@ impl Mover {
             let plan = GroupPlan { voters, learners, version: None };
             targets.insert(PartitionId::CLUSTER, Target { from, plan });
         }
+
         let topics = BTreeMap::from_iter(map.topics.values().map(|topic| (topic.id, topic)));
         for id in partitions.map(Partition::id) {
             let Some(topic) = topics.get(&id.topic()) else { continue };
@@ -199,6 +206,7 @@ impl Mover {
         let mut since = self.absent_since.lock().expect("no panic while it is locked");
         let before = std::mem::take(&mut *since);
         let cluster = hosted.partition(PartitionId::CLUSTER).filter(|cluster| cluster.leader_term().is_some())?;
+
         let answering = cluster.answering();
         let mut present = host.vitals.replicas(|node| answering.contains(&node));
         present.retain(|other| other.condition.space != Space::Full);
@@ -206,6 +214,7 @@ impl Mover {
         for node in members.active().into_iter().filter(is_absent) {
             since.insert(node, before.get(&node).copied().unwrap_or_else(Instant::now));
         }
+
         Some(since.iter().map(|(node, since)| (*node, since.elapsed())).collect())
     }
 
@@ -218,6 +227,7 @@ impl Mover {
             tracing::debug!(%error, "no replica moves: the cluster map may be old");
             return Vec::new();
         }
+
         let targets = self.targets(steps.iter().map(|step| &step.partition));
         let is_planned =
             |step: &PossibleStep| targets.get(&step.partition.id()).is_some_and(|target| target.plan == step.plan);
@@ -230,10 +240,12 @@ impl Mover {
         cluster.leader_term().is_some() || cluster.since_leader_heard().is_some_and(|ago| ago < MAP_AGE)
     }
 
-    /// The group as this node sees it. `None`: it does not lead any more.
+    /// The group as this node sees it. `None`: this node does not lead it any more.
     fn view(&self, partition: &Partition, plan: GroupPlan) -> Option<GroupView> {
         let (matched, last) = partition.replicated()?;
-        let (membership, answering) = (partition.membership(), partition.answering());
+        let membership = partition.membership();
+        let answering = partition.answering();
+
         let host = &self.controller.host;
         let others = host.vitals.replicas(|node| membership.nodes.contains(&node) || plan.voters.contains(&node));
         let followers = others.into_iter().map(|other| {
@@ -265,6 +277,7 @@ impl Mover {
             }
             Step::Done | Step::Copy | Step::Wait(_) => return false,
         };
+
         if let Err(error) = &taken {
             tracing::debug!(partition = %partition.name(), error, "a step of a move failed, retrying");
         }
@@ -284,6 +297,7 @@ async fn report(
     if partition.membership() != *reached {
         return Err("the members have changed meanwhile".into());
     }
+
     let id = partition.id();
     let placed = PartitionPlaced { topic_id: id.topic(), partition: id.partition(), version };
     controller.propose(Event::PartitionPlaced(placed)).await.map_err(|error| error.to_string())
@@ -297,6 +311,7 @@ fn move_status(partition: &Partition, from: Vec<NodeId>, view: &GroupView, step:
     if view.plan.version.is_none() && is_reached {
         return None;
     }
+
     let entries = view.last + 1;
     let new = to.iter().filter(|node| !from.contains(node) && **node != view.me);
     let copied = new.map(|node| view.followers.get(node).and_then(|follower| follower.matched).map_or(0, |at| at + 1));

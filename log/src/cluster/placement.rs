@@ -36,6 +36,7 @@ pub(crate) fn check_topic(new: &NewTopic, partition_limit: u32) -> Result<(), Lo
             format!("topic {:?}: {} partitions requested, valid are 1 to {partition_limit}", new.name, new.partitions);
         return Err(LogError::Invalid(text));
     }
+
     match &new.service {
         Some(service) => check_name(service),
         None => Ok(()),
@@ -47,31 +48,39 @@ pub(crate) fn runs_service(node: &NodeRegistered, service: &str) -> bool {
     !node.incarnation.is_empty() && node.services.iter().any(|name| name == service)
 }
 
+/// Where the replicas of a topic may be placed.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Candidates {
+    /// The nodes that may get replicas.
+    pub nodes: Vec<NodeId>,
+    /// Number of replicas per partition.
+    pub replicas: u32,
+}
+
 /// The nodes that may get replicas of a topic, and the number of replicas. `nodes` are the members that are not about
 /// to leave; `known` are the nodes of the cluster map, with their services.
 pub(crate) fn candidates(
     new: &NewTopic,
     nodes: &[NodeId],
     known: &BTreeMap<NodeId, NodeRegistered>,
-) -> Result<(Vec<NodeId>, u32), LogError> {
-    let refuse = |wanted: u32, reason: String| {
-        let text = format!("topic {:?}: {wanted} replicas requested, {reason}", new.name);
-        Err(LogError::Invalid(text))
-    };
+) -> Result<Candidates, LogError> {
     if new.replication == Some(0) {
-        return refuse(0, "at least 1 is needed".into());
+        return Err(invalid_replication(new, 0, "at least 1 is needed"));
     }
+
     let Some(service) = &new.service else {
         let wanted = new.replication.unwrap_or(REPLICATION.min(nodes.len() as u32));
         return match wanted as usize <= nodes.len() {
-            true => Ok((nodes.to_vec(), wanted)),
-            false => refuse(wanted, format!("the cluster has {} nodes", nodes.len())),
+            true => Ok(Candidates { nodes: nodes.to_vec(), replicas: wanted }),
+            false => Err(invalid_replication(new, wanted, &format!("the cluster has {} nodes", nodes.len()))),
         };
     };
+
     let runs_service = |node: &&NodeId| known.get(node).is_some_and(|known| runs_service(known, service));
     let eligible: Vec<NodeId> = nodes.iter().filter(runs_service).copied().collect();
     let has_registered = |node: &NodeId| known.get(node).is_some_and(|known| !known.incarnation.is_empty());
     let unregistered: Vec<NodeId> = nodes.iter().copied().filter(|node| !has_registered(node)).collect();
+
     let available = eligible.len() as u32;
     let wanted = new.replication.unwrap_or(REPLICATION.min(available).max(1));
     if !unregistered.is_empty() && (new.replication.is_none() || wanted > available) {
@@ -82,9 +91,14 @@ pub(crate) fn candidates(
         return Err(LogError::Unavailable(text));
     }
     if wanted > available {
-        return refuse(wanted, format!("service {service:?} runs on {available} nodes ({eligible:?})"));
+        let reason = format!("service {service:?} runs on {available} nodes ({eligible:?})");
+        return Err(invalid_replication(new, wanted, &reason));
     }
-    Ok((eligible, wanted))
+    Ok(Candidates { nodes: eligible, replicas: wanted })
+}
+
+fn invalid_replication(new: &NewTopic, wanted: u32, reason: &str) -> LogError {
+    LogError::Invalid(format!("topic {:?}: {wanted} replicas requested, {reason}", new.name))
 }
 
 /// Replicas of each partition: the preferred leader, then the others in the order in which they should succeed it.
@@ -92,6 +106,7 @@ pub(crate) fn candidates(
 pub(crate) fn place(topic: &str, partitions: u32, replication: u32, nodes: &[NodeId], map: &Map) -> Vec<Vec<NodeId>> {
     let ranked: Vec<Vec<NodeId>> = (0..partitions).map(|partition| ranked(topic, partition, nodes)).collect();
     let mut sets: Vec<Vec<NodeId>> = ranked.iter().map(|nodes| spread_over_zones(nodes, replication, map)).collect();
+
     let leaders = LeaderAssignment::choose(nodes, &ranked, &mut sets, map);
     let mut order = SuccessorOrder::default();
     sets.into_iter().zip(leaders).map(|(set, leader)| order.of(leader, set)).collect()
@@ -124,6 +139,12 @@ struct LeaderAssignment<'a> {
     led: BTreeMap<NodeId, usize>,
 }
 
+/// A partition that its leader could give to another of its replicas.
+struct Handover {
+    partition: usize,
+    taker: NodeId,
+}
+
 impl LeaderAssignment<'_> {
     /// Chooses a leader for each set, so that the numbers per node differ by at most one. Changes sets if necessary.
     fn choose(nodes: &[NodeId], ranked: &[Vec<NodeId>], sets: &mut [Vec<NodeId>], map: &Map) -> Vec<NodeId> {
@@ -135,6 +156,7 @@ impl LeaderAssignment<'_> {
             *led.get_mut(&leader).expect("one of the nodes") += 1;
             leaders.push(leader);
         }
+
         let mut spread = LeaderAssignment { sets, leaders, led };
         while let Some(idle) = spread.most_idle() {
             if !spread.reassign(idle) {
@@ -159,7 +181,7 @@ impl LeaderAssignment<'_> {
     /// `false` if that is impossible.
     fn reassign(&mut self, idle: NodeId) -> bool {
         // Breadth-first search from the idle node: the partition each visited node could give away, and to whom.
-        let mut gives: BTreeMap<NodeId, (usize, NodeId)> = BTreeMap::new();
+        let mut gives: BTreeMap<NodeId, Handover> = BTreeMap::new();
         let mut next = VecDeque::from([idle]);
         while let Some(taker) = next.pop_front() {
             for partition in (0..self.sets.len()).filter(|partition| self.sets[*partition].contains(&taker)) {
@@ -167,7 +189,7 @@ impl LeaderAssignment<'_> {
                 if giver == idle || gives.contains_key(&giver) {
                     continue;
                 }
-                gives.insert(giver, (partition, taker));
+                gives.insert(giver, Handover { partition, taker });
                 if self.is_busy(giver, idle) {
                     self.reassign_along(giver, &gives);
                     return true;
@@ -179,9 +201,9 @@ impl LeaderAssignment<'_> {
     }
 
     /// Reassigns leaders along the path from a busy node to the idle one.
-    fn reassign_along(&mut self, busy: NodeId, gives: &BTreeMap<NodeId, (usize, NodeId)>) {
+    fn reassign_along(&mut self, busy: NodeId, gives: &BTreeMap<NodeId, Handover>) {
         let mut giver = busy;
-        while let Some((partition, taker)) = gives.get(&giver) {
+        while let Some(Handover { partition, taker }) = gives.get(&giver) {
             self.lead(*partition, *taker);
             giver = *taker;
         }
@@ -193,7 +215,8 @@ impl LeaderAssignment<'_> {
         let led_by_busy = (0..self.sets.len()).filter(|partition| self.is_busy(self.leaders[*partition], idle));
         let partition = led_by_busy.min_by_key(|partition| (rank(*partition), *partition));
         let partition = partition.expect("a node leads two more than the idle one");
-        // A replica in the same zone, or else the last one.
+
+        // `idle` replaces a replica in its own zone, or else the last replica.
         let replaced = self.sets[partition].iter_mut().max_by_key(|node| map.zone_peers(idle, &[**node]));
         *replaced.expect("a set has at least one replica") = idle;
         self.lead(partition, idle);
@@ -216,6 +239,7 @@ struct SuccessorOrder {
 impl SuccessorOrder {
     fn of(&mut self, leader: NodeId, mut set: Vec<NodeId>) -> Vec<NodeId> {
         set.retain(|node| *node != leader);
+
         let mut order = vec![leader];
         while !set.is_empty() {
             let place = order.len();

@@ -53,9 +53,10 @@ impl Planner {
             tracing::info!(%partition, replicas = ?plan.replicas, "moving replicas");
             self.controller.propose(Event::PartitionPlanned(plan)).await?;
         }
+
         let unused = unused_nodes(&self.controller.map.get());
         for id in unused {
-            // While it votes, it may count for the majority that has to remove it.
+            // While the node votes, it may count for the majority that has to remove it.
             if is_without_vote(&cluster.membership(), id) {
                 tracing::info!(node = id, "removing a node that has no partition any more");
                 let time = self.controller.host.env.clock.now().0;
@@ -68,7 +69,9 @@ impl Planner {
 
 fn node_states(controller: &Controller) -> NodeStates {
     let host = &controller.host;
-    let (me, vitals) = (host.node, &host.vitals);
+    let me = host.node;
+    let vitals = &host.vitals;
+
     let is_connected = |node: &NodeId| *node == me || host.peers.is_connected(*node);
     let others = vitals.replicas(|_| true).into_iter();
     let others = others.filter(|other| other.connected && other.condition.takes_replicas()).map(|other| other.node);
@@ -85,9 +88,11 @@ pub(crate) fn waiting_moves(controller: &Controller) -> Vec<Move> {
     if cluster.is_none_or(|cluster| cluster.leader_term().is_none()) {
         return Vec::new();
     }
+
     let nodes = node_states(controller);
     let map = controller.map.get();
     let mut reasons = wait_reasons(&map, &nodes);
+
     let mut moves = Vec::new();
     for (name, topic) in &map.topics {
         for (number, plan) in (0..).zip(&topic.partitions) {

@@ -1,6 +1,9 @@
 //! Whether an operator may remove a node from the cluster, or keep it after all. Pure functions.
 use super::{Departure, Map, PartitionPlan, TopicPlan};
-use crate::id::{NodeId, PartitionId};
+use crate::{
+    error::LogError,
+    id::{NodeId, PartitionId},
+};
 use corduroy_proto::{
     Timestamp,
     v1::{PartitionForced, WithoutNode},
@@ -10,41 +13,46 @@ use corduroy_proto::{
 /// `unreachable` those of them that do not answer. The node itself may be one of these.
 ///
 /// # Errors
-/// Why the node cannot leave, and what to do.
+/// [`LogError::Invalid`], which says why the node cannot leave, and what to do.
 pub(crate) fn check_removal(
     map: &Map,
     members: &[NodeId],
     unreachable: &[NodeId],
     node: NodeId,
-) -> Result<u32, String> {
+) -> Result<u32, LogError> {
     check_member(map, members, node)?;
     let partitions = map.partitions_on(node);
     if map.departing.contains_key(&node) {
         return Ok(partitions);
     }
+
     if let Some((other, _)) = map.departing.iter().find(|(_, departure)| **departure == Departure::Leaving) {
         let left = counted(map.partitions_on(*other) as usize, "partition");
-        return Err(format!(
+        return Err(LogError::Invalid(format!(
             "node {other} is still being emptied ({left} left), and only one node can leave at a time. To keep it: \
              `corduroy members keep {other}`"
-        ));
+        )));
     }
+
     let others = members.iter().copied().filter(|other| *other != node && !map.departing.contains_key(other));
     let others: Vec<NodeId> = others.collect();
     if others.is_empty() {
-        return Err(format!("node {node} cannot be removed: it is the last one. {START_ANOTHER}"));
+        return Err(LogError::Invalid(format!("node {node} cannot be removed: it is the last one. {START_ANOTHER}")));
     }
     if let Some(other) = others.iter().find(|other| unreachable.contains(other)) {
-        return Err(format!("node {other} does not answer. Start it, or replace it, before you remove another one"));
+        return Err(LogError::Invalid(format!(
+            "node {other} does not answer. Start it, or replace it, before you remove another one"
+        )));
     }
+
     check_topics(map, &others, node)?;
     Ok(partitions)
 }
 
 const START_ANOTHER: &str = "Start another one first (`corduroy node --join ...`)";
 
-/// Checks that the other nodes can have all replicas.
-fn check_topics(map: &Map, others: &[NodeId], node: NodeId) -> Result<(), String> {
+/// Checks that the other nodes can hold all replicas of the topics on `node`.
+fn check_topics(map: &Map, others: &[NodeId], node: NodeId) -> Result<(), LogError> {
     let mut reasons = Vec::new();
     let mut commands = Vec::new();
     for (name, topic) in &map.topics {
@@ -54,6 +62,7 @@ fn check_topics(map: &Map, others: &[NodeId], node: NodeId) -> Result<(), String
         if !is_host || left >= needed {
             continue;
         }
+
         let needed = counted(needed, "replica");
         let running = topic.service.as_ref().map(|service| format!(" running {service}")).unwrap_or_default();
         reasons.push(format!("{name} needs {needed}, and {}{running} would be left", counted(left, "node")));
@@ -61,11 +70,12 @@ fn check_topics(map: &Map, others: &[NodeId], node: NodeId) -> Result<(), String
             commands.push(format!("`corduroy topics alter {name} --replication {left}`"));
         }
     }
+
     if reasons.is_empty() {
         return Ok(());
     }
     let or = if commands.is_empty() { String::new() } else { format!(", or: {}", commands.join("; ")) };
-    Err(format!("node {node} cannot be removed: {}. {START_ANOTHER}{or}", reasons.join(". ")))
+    Err(LogError::Invalid(format!("node {node} cannot be removed: {}. {START_ANOTHER}{or}", reasons.join(". "))))
 }
 
 /// Number of replicas that must be possible after a removal. With the default number of replicas, these are as many as
@@ -119,8 +129,9 @@ enum Loss {
     All,
 }
 
-/// A partition that was moving to a lost node, if that had got a vote that is needed. Only the replicas know this, and the one with the
-/// latest entry knows best. It has all that was committed, unless the lost node could commit alone.
+/// Checks a partition that was moving to a lost node. It is lost if that node had got a vote that the majority needs. Only the
+/// replicas know their voters, so the replica with the latest entry decides. That replica has all committed entries, unless the
+/// lost node could commit alone.
 pub(crate) fn lost_in_move(
     partition: (PartitionId, &str, &PartitionPlan),
     replicas: &[(NodeId, WithoutNode)],
@@ -133,11 +144,12 @@ pub(crate) fn lost_in_move(
 /// The partitions that have no majority without a node, and without the other departing ones that are `unreachable`.
 ///
 /// # Errors
-/// Why they cannot go on, and what to do.
-pub(crate) fn lost_partitions(map: &Map, unreachable: &[NodeId], node: NodeId) -> Result<Vec<LostPartition>, String> {
+/// [`LogError::Invalid`], which says why a partition cannot go on, and what to do.
+pub(crate) fn lost_partitions(map: &Map, unreachable: &[NodeId], node: NodeId) -> Result<Vec<LostPartition>, LogError> {
     if !unreachable.contains(&node) {
-        return Err(format!("node {node} answers, so nothing is lost: remove it without --force"));
+        return Err(LogError::Invalid(format!("node {node} answers, so nothing is lost: remove it without --force")));
     }
+
     let is_left =
         |other: &NodeId| *other != node && !(unreachable.contains(other) && map.departing.contains_key(other));
     let mut lost = Vec::new();
@@ -146,6 +158,7 @@ pub(crate) fn lost_partitions(map: &Map, unreachable: &[NodeId], node: NodeId) -
         if !plan.replicas.contains(&node) || 2 * replicas > plan.replicas.len() {
             continue;
         }
+
         let name = format!("{topic}/{}", id.partition());
         let (survivor, loss) = match plan.hosts.iter().copied().filter(is_left).collect::<Vec<_>>()[..] {
             [only] if 2 * replicas < plan.replicas.len() => (only, Loss::LastRecords),
@@ -154,14 +167,15 @@ pub(crate) fn lost_partitions(map: &Map, unreachable: &[NodeId], node: NodeId) -
                 let may_host =
                     |other: &NodeId| !unreachable.contains(other) && map.may_host(&map.topics[topic], *other);
                 let emptiest = map.nodes.keys().copied().filter(may_host).min_by_key(|other| map.partitions_on(*other));
-                let emptiest = emptiest.ok_or_else(|| format!("no node can take {name}. {START_ANOTHER}"))?;
+                let emptiest =
+                    emptiest.ok_or_else(|| LogError::Invalid(format!("no node can take {name}. {START_ANOTHER}")))?;
                 (emptiest, Loss::All)
             }
             _ => {
-                return Err(format!(
+                return Err(LogError::Invalid(format!(
                     "{name} has several copies left, which may differ. Delete its topic, or restore a new cluster from \
                      the nodes: `corduroy restore --folder`"
-                ));
+                )));
             }
         };
         lost.push(LostPartition::new((id, topic, plan), survivor, loss));
@@ -172,22 +186,24 @@ pub(crate) fn lost_partitions(map: &Map, unreachable: &[NodeId], node: NodeId) -
 /// Checks that a node can stay, although an operator has removed it before.
 ///
 /// # Errors
-/// Why it cannot.
-pub(crate) fn check_keeping(map: &Map, members: &[NodeId], node: NodeId) -> Result<(), String> {
+/// [`LogError::Invalid`], which says why the node cannot stay.
+pub(crate) fn check_keeping(map: &Map, members: &[NodeId], node: NodeId) -> Result<(), LogError> {
     check_member(map, members, node)?;
     match map.departing.get(&node) {
         Some(Departure::Replaced(successor)) => {
-            Err(format!("node {node} cannot be kept: node {successor} has taken its place"))
+            Err(LogError::Invalid(format!("node {node} cannot be kept: node {successor} has taken its place")))
         }
         _ => Ok(()),
     }
 }
 
-fn check_member(map: &Map, members: &[NodeId], node: NodeId) -> Result<(), String> {
+fn check_member(map: &Map, members: &[NodeId], node: NodeId) -> Result<(), LogError> {
     match map.removed.get(&node) {
-        Some(time) => Err(format!("node {node} left the cluster on {}; its id is not used again", date(*time))),
+        Some(time) => {
+            Err(LogError::Invalid(format!("node {node} left the cluster on {}; its id is not used again", date(*time))))
+        }
         None if members.contains(&node) => Ok(()),
-        None => Err(format!("there is no node {node}")),
+        None => Err(LogError::Invalid(format!("there is no node {node}"))),
     }
 }
 
@@ -239,7 +255,7 @@ mod tests {
         let all = [1, 2, 3, 4];
         let full = map();
         let check = |map: &Map, members: &[NodeId], unreachable: &[NodeId], node| {
-            check_removal(map, members, unreachable, node).unwrap_err()
+            check_removal(map, members, unreachable, node).unwrap_err().to_string()
         };
         assert_eq!(check(&full, &all, &[], 7), "there is no node 7");
         assert_eq!(
@@ -280,7 +296,7 @@ mod tests {
     fn default_replicas_shrink_only_from_two_to_one() {
         let mut map = map();
         map.topics.values_mut().for_each(|topic| topic.replication = 0);
-        let refused = check_removal(&map, &[1, 2, 3], &[], 2).unwrap_err();
+        let refused = check_removal(&map, &[1, 2, 3], &[], 2).unwrap_err().to_string();
         assert!(refused.contains("order needs 3 replicas, and 2 nodes would be left"), "{refused}");
         assert_eq!(check_removal(&map, &[1, 2, 3, 4], &[], 4), Ok(2), "`seats` has two replicas");
     }
@@ -303,6 +319,9 @@ mod tests {
         map.apply(map.next, Event::NodeJoined(NodeJoined { node, replaces: 1, least_id: 5 }));
         let all = [1, 2, 3, 4, 5];
         assert_eq!(check_removal(&map, &all, &[1], 2), Ok(2), "nodes 3, 4 and 5 are left");
-        assert_eq!(check_keeping(&map, &all, 1), Err("node 1 cannot be kept: node 5 has taken its place".into()));
+        assert_eq!(
+            check_keeping(&map, &all, 1),
+            Err(LogError::Invalid("node 1 cannot be kept: node 5 has taken its place".into()))
+        );
     }
 }

@@ -38,8 +38,9 @@ const CLUSTER_RETENTION: u32 = 6;
 /// Trimmed records of a retention by time wait this long to be purged, and again to leave the disk, so that many share the
 /// cost. At most a quarter of the checkpoint interval.
 const ERASE_PAUSE: Duration = Duration::from_secs(150);
-/// Their files may stay for another part in this many of the retention. By then the other partitions of the topic have
-/// left them, too, so nothing needs a copy. With the steps of the trims this is less than a tenth.
+/// The files of trimmed records may stay for a further fraction of the retention: one part in this many. By then the other
+/// partitions of the topic have trimmed their records in these files, too, so nothing needs a copy. Together with the steps of
+/// the trims, the delay is less than a tenth of the retention.
 const ERASE_SHARE: u32 = 20;
 /// Segments that slow backups and replicas may hold back on a node, beyond the share of each partition.
 const HELD_SEGMENTS: u64 = 1;
@@ -58,25 +59,29 @@ impl RetentionTask {
     pub(crate) async fn run_trims(self) {
         for round in 0.. {
             world::sleep(INTERVAL).await;
+
             let retentions = self.retentions();
-            let trim = async |partition: Partition| {
-                let retention = retentions.get(&partition.id().topic()).copied().unwrap_or_default();
-                // A restored cluster begins with one node, whose clock no other one checks.
-                if !self.controller.map.get().is_held {
-                    partition.correct_times().await;
-                }
-                let delay = match partition.expired_offset(retention) {
-                    Some(expired) => Box::pin(self.trim(&partition, retention, expired)).await.err(),
-                    None => partition.clock_delay(retention),
-                };
-                partition.set_trim_delay(delay);
-            };
             let mut trims = Vec::new();
             for partition in self.controller.hosted.due(round) {
-                trims.push(trim(partition));
+                let retention = retentions.get(&partition.id().topic()).copied().unwrap_or_default();
+                trims.push(self.apply_retention(partition, retention));
             }
             join_all(trims).await;
         }
+    }
+
+    /// Trims the expired records of a partition, and records why the trim is delayed, if it is.
+    async fn apply_retention(&self, partition: Partition, retention: Retention) {
+        // A restored cluster begins with one node, whose clock no other node checks.
+        if !self.controller.map.get().is_held {
+            partition.correct_times().await;
+        }
+
+        let delay = match partition.expired_offset(retention) {
+            Some(expired) => Box::pin(self.trim(&partition, retention, expired)).await.err(),
+            None => partition.clock_delay(retention),
+        };
+        partition.set_trim_delay(delay);
     }
 
     /// Purges logs, and removes replicas that have left, until it is dropped.
@@ -93,16 +98,9 @@ impl RetentionTask {
     async fn purge(&self, round: usize) {
         let Controller { host, hosted, files, .. } = &*self.controller;
         let retentions = self.retentions();
-        // The retention by time that sets the deadline for the deleted records of a partition.
-        let age = |id: PartitionId| match retentions.get(&id.topic()) {
-            // Its events have no deadline, or no node would ever be idle.
-            _ if id == PartitionId::CLUSTER => None,
-            // The retention that has deleted them is not known any more, and may have been short.
-            None => Some(Duration::ZERO),
-            Some(&Retention::ALL) => hosted.partition(id).filter(|open| open.info().start > 0).map(|_| Duration::ZERO),
-            Some(retention) => retention.age,
-        };
+        let age = |id: PartitionId| self.erase_age(id, &retentions);
         let pause = ERASE_PAUSE.min(host.timing.checkpoint_interval / 4);
+
         let partitions = hosted.due(round);
         // Replicas that have moved away, and those of deleted topics.
         let closed = hosted.others(host.wal.partitions());
@@ -110,6 +108,7 @@ impl RetentionTask {
             host.wal.partition(id).erase_within(age(id).map(|age| age / ERASE_SHARE + pause));
         }
         host.wal.keep_free(host.checkpoints.checkpoints().space_for_purges());
+
         let excess: u64 = match partitions.iter().any(|partition| partition.excess_bytes() > 0) {
             true => hosted.all().iter().map(Partition::excess_bytes).sum(),
             false => 0,
@@ -131,15 +130,27 @@ impl RetentionTask {
         }
     }
 
+    /// The retention by time that sets the deadline for erasing the deleted records of a partition. `None`: there is no deadline.
+    fn erase_age(&self, id: PartitionId, retentions: &BTreeMap<u32, Retention>) -> Option<Duration> {
+        match retentions.get(&id.topic()) {
+            // The events of the cluster map have no deadline, or no node would ever be idle.
+            _ if id == PartitionId::CLUSTER => None,
+            // The retention that has deleted the records is not known any more, and may have been short.
+            None => Some(Duration::ZERO),
+            Some(&Retention::ALL) => {
+                self.controller.hosted.partition(id).filter(|open| open.info().start > 0).map(|_| Duration::ZERO)
+            }
+            Some(retention) => retention.age,
+        }
+    }
+
     /// The retention of a partition, by the id of its topic.
     fn retentions(&self) -> BTreeMap<u32, Retention> {
         let age = self.controller.host.timing.checkpoint_interval.saturating_mul(CLUSTER_RETENTION);
         let cluster = (PartitionId::CLUSTER.topic(), Retention { age: Some(age), bytes: None });
-        let of = |topic: &TopicPlan| {
-            let share = |bytes: u64| bytes.div_ceil(topic.partitions.len().max(1) as u64);
-            (topic.id, Retention { bytes: topic.retention.bytes.map(share), ..topic.retention })
-        };
-        self.controller.map.get().topics.values().map(of).chain([cluster]).collect()
+
+        let map = self.controller.map.get();
+        map.topics.values().map(|topic| (topic.id, partition_retention(topic))).chain([cluster]).collect()
     }
 
     /// Trims as far as possible. The error says why that is less than the retention allows.
@@ -154,20 +165,25 @@ impl RetentionTask {
         if self.controller.map.get().is_held {
             return Err(RetentionDelay::Held(expired.saturating_sub(start)));
         }
+
+        // Nothing is deleted because of an old map.
         let unavailable = |error: LogError| RetentionDelay::Unavailable(error.to_string());
         self.controller.refresh_map().await.map_err(unavailable)?;
         if self.controller.map.get().is_held || self.retentions().get(&id.topic()) != Some(&retention) {
             return Ok(());
         }
+
         let slowest = self.controller.slowest_listener(pb::SourceOffsetRequest { source: id.0, topic, start }).await;
         let slowest = slowest.map_err(RetentionDelay::Listener)?.filter(|(read, _)| *read < expired);
         let offset = slowest.as_ref().map_or(expired, |(read, _)| *read);
+
         if is_low {
             partition.trim_alone(retention, offset);
         }
         if leads {
             partition.trim(offset).await.map_err(unavailable)?;
         }
+
         slowest.map_or(Ok(()), |(read, name)| {
             Err(RetentionDelay::Listener(format!("{name} has read up to offset {read}")))
         })
@@ -175,25 +191,22 @@ impl RetentionTask {
 
     /// Removes the logs and checkpoints of partitions that this node does not run any more. Their votes stay.
     async fn remove_replicas(&self) -> io::Result<()> {
-        let Controller { host, hosted, map, .. } = &*self.controller;
+        let Controller { host, hosted, .. } = &*self.controller;
         let checkpoints = host.checkpoints.checkpoints();
-        let has_left = |id: &PartitionId| {
-            let is_host = || map.get().plan_of(*id).is_some_and(|plan| plan.hosts.contains(&host.node));
-            *id != PartitionId::CLUSTER && hosted.partition(*id).is_none() && !is_host()
-        };
         let has_log = |id: &PartitionId| host.wal.partition(*id).last().is_some();
         let stored = hosted
             .others(host.wal.partitions())
             .into_iter()
             .filter(has_log)
             .chain(hosted.others(checkpoints.partitions()));
-        let left: BTreeSet<PartitionId> = stored.filter(has_left).collect();
+        let left: BTreeSet<PartitionId> = stored.filter(|id| self.has_left(*id)).collect();
         if left.is_empty() {
             return Ok(());
         }
+
         self.controller.refresh_map().await.map_err(io::Error::other)?;
         let _files = self.controller.files.lock().await;
-        for id in left.into_iter().filter(has_left) {
+        for id in left.into_iter().filter(|id| self.has_left(*id)) {
             tracing::info!(partition = %id, "removing the files of a partition that was deleted or moved away");
             if has_log(&id) {
                 host.wal.partition(id).reset().await?;
@@ -202,6 +215,20 @@ impl RetentionTask {
         }
         Ok(())
     }
+
+    /// Whether a partition neither runs on this node, nor should according to the map.
+    fn has_left(&self, id: PartitionId) -> bool {
+        let Controller { host, hosted, map, .. } = &*self.controller;
+        id != PartitionId::CLUSTER
+            && hosted.partition(id).is_none()
+            && !map.get().plan_of(id).is_some_and(|plan| plan.hosts.contains(&host.node))
+    }
+}
+
+/// The retention of each partition of a topic. The partitions share the limit on bytes equally.
+fn partition_retention(topic: &TopicPlan) -> Retention {
+    let partitions = topic.partitions.len().max(1) as u64;
+    Retention { bytes: topic.retention.bytes.map(|bytes| bytes.div_ceil(partitions)), ..topic.retention }
 }
 
 impl Controller {
@@ -219,11 +246,12 @@ impl Controller {
                 asks.push(self.ask_listener(format!("{name}/{number}"), id, partition.replicas.clone(), &request));
             }
         }
+
         Ok(try_join_all(asks).await?.into_iter().flatten().min())
     }
 
-    /// Asks a partition of a service how far it has read, and adds its name. Any replica that runs the service will do, because its answer can
-    /// only be too low.
+    /// Asks a partition of a service how far it has read, and returns the offset with `name`. Any replica that runs the service
+    /// will do, because its answer can only be too low.
     async fn ask_listener(
         &self,
         name: String,
@@ -236,6 +264,7 @@ impl Controller {
         {
             return Ok(offset.zip(Some(name)));
         }
+
         for link in replicas.into_iter().filter_map(|node| self.host.peers.link(node)) {
             let answer = link.request(listener, peer_request::Body::SourceOffset(request.clone()), ASK_TIMEOUT).await;
             if let Ok(peer_response::Body::SourceOffset(answer)) = answer {

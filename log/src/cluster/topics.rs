@@ -1,5 +1,8 @@
 //! Changes to the cluster map, from any node.
-use super::{CLUSTER_TOPIC, Controller, Map, TopicPlan, appender::LOOKUP_TIME, candidates, check_topic, place};
+use super::{
+    CLUSTER_TOPIC, Candidates, Controller, Map, NamedPartition, TopicPlan, appender::LOOKUP_TIME, candidates,
+    check_topic, place,
+};
 use crate::{
     error::LogError,
     id::{NodeId, PartitionId},
@@ -23,9 +26,10 @@ impl Controller {
     pub(crate) async fn propose(&self, event: Event) -> Result<(), LogError> {
         let replicas = self.members.active();
         let records = [NewRecord::new(ClusterEvent { event: Some(event) }.encode_to_vec())];
-        let partition = (CLUSTER_TOPIC, PartitionId::CLUSTER);
+        let partition = NamedPartition { topic: CLUSTER_TOPIC, id: PartitionId::CLUSTER };
         let appended = self.appender.append(partition, &replicas, &AppendOptions::default(), &records, TIMEOUT).await;
         let offset = appended.map_err(add_likely_cause)?.first_offset;
+
         let applied = self.map.wait(|map| (map.next > offset).then_some(()));
         let applied = world::timeout(TIMEOUT, applied).await;
         applied.map_err(|_| LogError::UnknownOutcome(format!("this node has not applied _cluster/0 up to {offset}")))
@@ -35,19 +39,20 @@ impl Controller {
     pub(crate) async fn create_topic(&self, new: NewTopic) -> Result<Topic, LogError> {
         check_topic(&new, self.host.limits.partitions)?;
         check_retention(new.retention)?;
-        // Another node may have deleted it.
+        // If the topic seems to exist, another node may have deleted it.
         if self.topic_id(&new.name).is_ok() {
             self.refresh_map_in_time().await?;
         }
 
         let nodes = self.members.staying();
-        let (nodes, replicas) = {
+        let Candidates { nodes, replicas } = {
             let map = self.map.get();
             if map.topics.contains_key(&new.name) {
                 return Err(LogError::TopicExists(new.name));
             }
             candidates(&new, &nodes, &map.nodes)?
         };
+
         let is_running = |node: &NodeId| *node == self.host.node || self.host.peers.is_connected(*node);
         let running: Vec<NodeId> = nodes.iter().copied().filter(is_running).collect();
         // A partition with a minority on the nodes that are down works at once, and need not move when they are back.
@@ -66,6 +71,7 @@ impl Controller {
             partitions: placed.into_iter().map(|replicas| pb::PartitionPlacement { replicas }).collect(),
         };
         self.propose(Event::TopicCreated(created)).await?;
+
         let map = self.map.get();
         match map.topics.get(&new.name) {
             Some(plan) if plan.request == request => Ok(topic(&map, &new.name, plan)),
@@ -81,6 +87,7 @@ impl Controller {
     /// removes the replicas.
     pub(crate) async fn set_replication(&self, name: &str, replication: u32) -> Result<Topic, LogError> {
         self.topic_id(name)?;
+
         let unknown = || LogError::UnknownTopic(name.into());
         let nodes = self.members.staying();
         {
@@ -91,6 +98,7 @@ impl Controller {
             let wanted = NewTopic { replication: Some(replication), service, ..NewTopic::new(name, partitions) };
             candidates(&wanted, &nodes, &map.nodes)?;
         }
+
         self.alter(name, replication, None).await
     }
 
@@ -105,6 +113,8 @@ impl Controller {
         id.ok_or_else(|| self.missing_topic(name))
     }
 
+    /// Changes the settings of a topic. A `replication` of 0 and a `retention` of `None` keep the current values.
+    ///
     /// A request that was delayed does not undo a later one: its sender may have given up, and gone on at another node.
     async fn alter(&self, name: &str, replication: u32, retention: Option<pb::Retention>) -> Result<Topic, LogError> {
         let began = Instant::now();

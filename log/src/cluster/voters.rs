@@ -11,7 +11,7 @@ pub(super) const MAX_VOTERS: usize = 5;
 /// A voter that is absent for this long is replaced. A restart takes less.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
 
-/// For how long members have been unable to take entries. Those that can are missing.
+/// For how long members have been unable to take entries. Members that can take entries are not listed.
 pub(super) type Absences = BTreeMap<NodeId, Duration>;
 
 /// How easily a set of voters loses its majority. Earlier fields weigh more.
@@ -42,9 +42,11 @@ pub(super) fn next_voters(map: &Map, active: &[NodeId], current: &[NodeId], abse
     if active.len() <= MAX_VOTERS {
         return active.to_vec();
     }
+
     let kept: Vec<NodeId> = current.iter().copied().filter(|node| active.contains(node)).collect();
     let learners =
         active.iter().filter(|node| !kept.contains(node) && !absences.contains_key(node) && map.stays(**node));
+
     let mut choices = Vec::new();
     if kept.len() < MAX_VOTERS {
         choices.extend(learners.map(|learner| [&kept[..], &[*learner]].concat()));
@@ -55,6 +57,7 @@ pub(super) fn next_voters(map: &Map, active: &[NodeId], current: &[NodeId], abse
             choices.extend((0..kept.len()).rev().map(|at| [&kept[..at], &kept[at + 1..], &[*learner]].concat()));
         }
     }
+
     let mut best = choices.into_iter().min_by_key(|voters| Risk::of(voters, map, absences)).unwrap_or(kept);
     best.sort_unstable();
     best

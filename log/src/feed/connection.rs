@@ -5,10 +5,10 @@ use crate::{
     cluster::Members,
     id::{NodeId, Offset, PartitionId},
     peer::{self, Outbox, PeerDirectory, Router},
-    world::{self, Connection, Purpose},
+    world::{self, Connection, NetError, Purpose},
 };
-use corduroy_proto::v1::{FeedBatch, FeedClose, FeedCredit, FeedOpen, peer_message::Body};
-use futures::StreamExt as _;
+use corduroy_proto::v1::{FeedBatch, FeedClose, FeedCredit, FeedOpen, Packet, peer_message::Body};
+use futures::{StreamExt as _, stream::BoxStream};
 use openraft_rt::Select2;
 use std::{
     collections::BTreeMap,
@@ -61,74 +61,77 @@ pub(crate) enum FeedMessage {
     Trimmed(Offset),
 }
 
+/// Why a feed cannot be opened at a node.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FeedError {
+    #[error("this node is stopping")]
+    Stopping,
+    #[error("node {0} is not another member of the cluster")]
+    NotMember(NodeId),
+    /// No connection could be made, for this reason.
+    #[error("{0}")]
+    Connect(String),
+    #[error("the connection to node {0} is lost")]
+    Lost(NodeId),
+}
+
 impl FeedConnections {
     pub(crate) fn new(router: Arc<Router>, directory: Arc<PeerDirectory>, members: Arc<Members>) -> Arc<Self> {
         Arc::new(FeedConnections { router, directory, members, open: Mutex::new(Some(BTreeMap::new())) })
     }
 
     /// Runs `change` on the connection to a node. Fails if this node is stopping.
-    fn with<T>(&self, node: NodeId, change: impl FnOnce(&mut PeerSlot) -> T) -> Result<T, String> {
+    fn with<T>(&self, node: NodeId, change: impl FnOnce(&mut PeerSlot) -> T) -> Result<T, FeedError> {
         let mut open = self.open.lock().expect("bookkeeping does not panic");
         let slot = open.as_mut().map(|open| open.entry(node).or_default());
-        slot.map(change).ok_or_else(|| "this node is stopping".into())
+        slot.map(change).ok_or(FeedError::Stopping)
     }
 
-    /// Opens a feed of a partition at a node, starting at `offset`. The error is the reason as text.
+    /// Opens a feed of a partition at a node, starting at `offset`.
     pub(crate) async fn open(
         self: &Arc<Self>,
         node: NodeId,
         partition: PartitionId,
         offset: Offset,
-    ) -> Result<Feed, String> {
+    ) -> Result<Feed, FeedError> {
         // In a task, because connecting holds locks that others need, and a subscriber may stop polling at any time.
         let this = self.clone();
         let connected = world::spawn(async move { this.connection_to(node).await }).await;
-        connected.map_err(|error| error.to_string())??.feed(partition, offset)
+        connected.map_err(|error| FeedError::Connect(error.to_string()))??.feed(partition, offset)
     }
 
     /// The open connection to a node, or else a new one.
-    async fn connection_to(&self, node: NodeId) -> Result<Arc<FeedConnection>, String> {
+    async fn connection_to(&self, node: NodeId) -> Result<Arc<FeedConnection>, FeedError> {
         let to = self.members.get(node).filter(|_| node != self.directory.me());
-        let to = to.ok_or_else(|| format!("node {node} is not another member of the cluster"))?;
+        let to = to.ok_or(FeedError::NotMember(node))?;
+
         let connecting = self.with(node, |slot| slot.connecting.clone())?;
         let _connecting = connecting.lock().await;
         let known = self.with(node, |slot| slot.connection.upgrade())?;
         if let Some(open) = known.filter(|connection| connection.is_open()) {
             return Ok(open);
         }
+
         let new = self.connect(&to).await?;
         // If this node began to stop in the meantime, this fails, and dropping the connection closes it.
         self.with(node, |slot| slot.connection = Arc::downgrade(&new))?;
         Ok(new)
     }
 
-    async fn connect(&self, to: &NodeAddress) -> Result<Arc<FeedConnection>, String> {
+    async fn connect(&self, to: &NodeAddress) -> Result<Arc<FeedConnection>, FeedError> {
         let connected = peer::connect(&self.router, &self.directory, to, Purpose::Bulk).await;
-        let (Connection { outgoing, mut incoming, .. }, _) = connected.map_err(|trouble| trouble.text)?;
-        let (keep_open, mut closed) = oneshot::channel();
+        let connected = connected.map_err(|trouble| FeedError::Connect(trouble.text))?;
+        let Connection { outgoing, incoming, .. } = connected.connection;
+
+        let (keep_open, closed) = oneshot::channel();
         let connection = Arc::new(FeedConnection {
             node: to.id,
             outbox: Outbox::start(outgoing, self.directory.clone()),
             next: AtomicU64::new(1),
             open: Mutex::new(Some(OpenFeeds { feeds: BTreeMap::new(), _keep_open: keep_open })),
         });
-        let weak = Arc::downgrade(&connection);
-        let directory = self.directory.clone();
-        let node = to.id;
-        drop(world::spawn(async move {
-            loop {
-                let packet = match world::select2(pin!(&mut closed), incoming.next()).await {
-                    Select2::Second(Some(Ok(packet))) => packet,
-                    Select2::First(_) | Select2::Second(_) => break,
-                };
-                directory.record_confirmed(node, packet.confirmed);
-                let Some(connection) = weak.upgrade() else { break };
-                packet.messages.into_iter().filter_map(|message| message.body).for_each(|body| connection.handle(body));
-            }
-            if let Some(connection) = weak.upgrade() {
-                connection.close();
-            }
-        }));
+
+        drop(world::spawn(receive(to.id, incoming, closed, Arc::downgrade(&connection), self.directory.clone())));
         Ok(connection)
     }
 
@@ -138,6 +141,30 @@ impl FeedConnections {
         for connection in open.unwrap_or_default().into_values().filter_map(|slot| slot.connection.upgrade()) {
             connection.close();
         }
+    }
+}
+
+/// Passes the messages of `node` to their feeds, until the connection is lost or `closed` resolves.
+async fn receive(
+    node: NodeId,
+    mut incoming: BoxStream<'static, Result<Packet, NetError>>,
+    mut closed: oneshot::Receiver<()>,
+    connection: Weak<FeedConnection>,
+    directory: Arc<PeerDirectory>,
+) {
+    loop {
+        let packet = match world::select2(pin!(&mut closed), incoming.next()).await {
+            Select2::Second(Some(Ok(packet))) => packet,
+            Select2::First(_) | Select2::Second(_) => break,
+        };
+
+        directory.record_confirmed(node, packet.confirmed);
+        let Some(connection) = connection.upgrade() else { break };
+        packet.messages.into_iter().filter_map(|message| message.body).for_each(|body| connection.handle(body));
+    }
+
+    if let Some(connection) = connection.upgrade() {
+        connection.close();
     }
 }
 
@@ -155,14 +182,14 @@ impl FeedConnection {
         self.open.lock().expect("bookkeeping does not panic").take();
     }
 
-    fn feed(self: Arc<Self>, partition: PartitionId, offset: Offset) -> Result<Feed, String> {
-        let lost = || format!("the connection to node {} is lost", self.node);
+    fn feed(self: Arc<Self>, partition: PartitionId, offset: Offset) -> Result<Feed, FeedError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, messages) = mpsc::unbounded_channel();
-        self.with(|feeds| feeds.insert(id, sender)).ok_or_else(lost)?;
+        self.with(|feeds| feeds.insert(id, sender)).ok_or(FeedError::Lost(self.node))?;
+
         let open = FeedOpen { feed: id, partition: partition.0, offset, credit: WINDOW_BYTES };
         if !self.outbox.send(Body::FeedOpen(open)) {
-            return Err(lost());
+            return Err(FeedError::Lost(self.node));
         }
         Ok(Feed { connection: self, id, messages })
     }
@@ -204,7 +231,7 @@ impl Feed {
 
     /// Allows the sender this many more bytes.
     pub(crate) fn grant(&self, bytes: u64) {
-        // If the connection is lost, `next` tells.
+        // `Feed::next` reports a lost connection.
         self.connection.outbox.send(Body::FeedCredit(FeedCredit { feed: self.id, bytes }));
     }
 }

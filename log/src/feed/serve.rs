@@ -11,7 +11,7 @@ use crate::{
 use corduroy_proto::v1::{
     FeedBatch, FeedBatches, FeedClose, FeedCredit, FeedEnd, FeedOpen, Packet, PeerMessage, peer_message::Body,
 };
-use futures::StreamExt as _;
+use futures::{StreamExt as _, stream::BoxStream};
 use openraft_rt::Select2;
 use std::{
     collections::BTreeMap,
@@ -75,11 +75,14 @@ impl FeedServer {
             feeds.insert(open.feed, credits);
             Ok(partition)
         });
-        let (wire, feeds) = (self.wire.clone(), self.feeds.clone());
+
+        let wire = self.wire.clone();
+        let feeds = self.feeds.clone();
         let feed = open.feed;
         let offset = open.offset;
         let mut credit = Credit::default();
         credit.grant(open.credit);
+
         drop(world::spawn(async move {
             let end = match from {
                 Ok(partition) => {
@@ -164,22 +167,13 @@ impl FeedTask {
     async fn run(mut self, partition: Partition, offset: u64) -> Option<FeedEnd> {
         let mut batches = partition.subscribe_batches(offset, MESSAGE_BYTES);
         drop(partition);
+
         loop {
-            if !self.has_credit().await {
+            if !self.wait_for_credit().await {
                 return None;
             }
-            let next = loop {
-                let granted = pin!(self.granted.recv());
-                match world::select2(granted, batches.next()).await {
-                    Select2::First(Some(bytes)) => self.credit.grant(bytes),
-                    Select2::First(None) => break Next::End(None),
-                    Select2::Second(Some(Ok(batches))) => break Next::Batches(batches),
-                    Select2::Second(Some(Err(error))) => break Next::End(Some(error)),
-                    Select2::Second(None) => {
-                        break Next::End(Some(LogError::Stopped("the partition was closed on this node".into())));
-                    }
-                }
-            };
+
+            let next = self.next(&mut batches).await;
             match next {
                 Next::Batches(batches) => {
                     if !self.send(batches).await {
@@ -195,8 +189,24 @@ impl FeedTask {
         }
     }
 
+    /// Waits for the next batches or for the end of the feed. Credit that arrives meanwhile is added.
+    async fn next(&mut self, batches: &mut BoxStream<'static, Result<Vec<PlacedBatch>, LogError>>) -> Next {
+        loop {
+            let granted = pin!(self.granted.recv());
+            match world::select2(granted, batches.next()).await {
+                Select2::First(Some(bytes)) => self.credit.grant(bytes),
+                Select2::First(None) => return Next::End(None),
+                Select2::Second(Some(Ok(batches))) => return Next::Batches(batches),
+                Select2::Second(Some(Err(error))) => return Next::End(Some(error)),
+                Select2::Second(None) => {
+                    return Next::End(Some(LogError::Stopped("the partition was closed on this node".into())));
+                }
+            }
+        }
+    }
+
     /// Waits until there is credit. `false`: the subscriber closed the feed.
-    async fn has_credit(&mut self) -> bool {
+    async fn wait_for_credit(&mut self) -> bool {
         while self.credit.is_spent() {
             match self.granted.recv().await {
                 Some(bytes) => self.credit.grant(bytes),
@@ -209,6 +219,7 @@ impl FeedTask {
     /// Sends batches. `false`: the connection is lost.
     async fn send(&mut self, batches: Vec<PlacedBatch>) -> bool {
         self.credit.spend(super::cost(&batches));
+
         let mut batches = batches.into_iter().map(to_wire).peekable();
         while batches.peek().is_some() {
             let message = FeedBatches { feed: self.feed, batches: batches.by_ref().take(MAX_BATCHES).collect() };

@@ -213,7 +213,7 @@ fn idle_subscriber_is_sent_at_most_its_window() {
         let leader = cluster.await_leader(TOPIC, 0).await;
         assert!(replicas.contains(&leader));
         let result = cluster.on(remote, async move |log: Log| {
-            let (id, _) = log.find(TOPIC, 0).unwrap();
+            let id = log.find(TOPIC, 0).unwrap().id;
             let mut feed = log.feeds().open(leader, id, 0).await.unwrap();
             let mut received = Vec::new();
             for granted in [0, 0, 300_000, 1] {
@@ -317,9 +317,9 @@ fn subscription_ends_with_its_topic_or_node() {
         // A connection that is being opened while its node stops is closed, too.
         let source = replicas[1];
         let opened = cluster.on(replicas[0], async move |log: Log| {
-            let (id, _) = log.find(TOPIC, 0).unwrap();
+            let id = log.find(TOPIC, 0).unwrap().id;
             let (opened, ()) = futures::join!(log.feeds().open(source, id, 0), async { log.feeds().stop() });
-            opened.map(drop)
+            opened.map(drop).map_err(|error| error.to_string())
         });
         assert_eq!(opened.await.unwrap(), Err("this node is stopping".into()));
     });
@@ -342,7 +342,7 @@ fn misplaced_or_corrupt_batches_are_refused() {
     assert!(result(vec![batch(7, 3), batch(9, 1)]).is_err(), "a repeat after the first batch");
     assert!(result(vec![batch(u64::MAX - 1, 3)]).is_err(), "the offsets overflow");
     let damaged = FeedBatch { crc: 1, ..batch(7, 3) };
-    assert!(result(vec![damaged]).is_err_and(|why| why.contains("checksum")));
+    assert!(result(vec![damaged]).is_err_and(|error| error.to_string().contains("checksum")));
 }
 
 /// A stream that is polled once and then left alone, as a reader does while it is busy with something else.

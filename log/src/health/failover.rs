@@ -21,7 +21,10 @@ use crate::{
     partition::Partition,
     peer::Peers,
     raft,
-    vitals::{Processes, death_reports::Witnesses},
+    vitals::{
+        Processes,
+        death_reports::{ConfirmedDeath, Witnesses},
+    },
     world,
 };
 use corduroy_proto::v1::LastLog;
@@ -44,9 +47,10 @@ pub(crate) async fn fail_over(me: NodeId, processes: Arc<Processes>, peers: Arc<
     loop {
         failover.processes.changed().await;
         failover.check().await;
+
         while !failover.campaigns.is_empty() {
             let changed = failover.processes.changed();
-            // Check after either event: the check is the same.
+            // A change and a timeout both lead to the same check.
             world::timeout(POLL_INTERVAL, changed).await.ok();
             failover.check().await;
         }
@@ -70,6 +74,7 @@ impl Failover {
                 partitions.iter().for_each(|partition| partition.note_suspect(process.node));
             }
         }
+
         let mut campaigns = std::mem::take(&mut self.campaigns);
         for partition in partitions {
             let before = campaigns.remove(&partition.id());
@@ -92,6 +97,7 @@ impl Failover {
             Some(campaign) => campaign,
             None => self.start(partition).await?,
         };
+
         let dead = campaign.dead.node;
         if campaign.should_ask(vote, now, || Some(self.candidacy(partition, dead)?.rank)) {
             partition.start_election().await;
@@ -106,6 +112,7 @@ impl Failover {
         if !dead.committed || dead.node == self.me || partition.is_lease_revoked(dead) {
             return None;
         }
+
         let Candidacy { run, witnesses, rank } = self.candidacy(partition, dead.node)?;
         tracing::warn!(partition = %partition.name(), leader = dead.node, term = dead.term, witnesses = ?witnesses.keys(), rank, "the leader's process is gone");
         partition.revoke_lease(dead).await;
@@ -115,7 +122,7 @@ impl Failover {
     /// This node's candidacy. `None` while no majority of the voters reports the leader's process dead.
     fn candidacy(&self, partition: &Partition, dead: NodeId) -> Option<Candidacy> {
         let voters = partition.voters();
-        let (run, witnesses) = self.processes.witnesses(dead, &voters, partition.id())?;
+        let ConfirmedDeath { run, witnesses } = self.processes.witnesses(dead, &voters, partition.id())?;
         let rank = rank(self.me, partition.last(), dead, &witnesses, &voters.in_order(&partition.order()));
         Some(Candidacy { run, witnesses, rank })
     }

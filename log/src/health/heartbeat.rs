@@ -12,8 +12,8 @@
 //!
 //! Elections cost processor time and syncs. If many groups hold one at the same time, their heartbeats are late, more
 //! groups miss their leaders, and so on without end; a thousand groups on two cores did nothing else. So only a few
-//! timers start at a time ([`TimerStarts`]). While all peers are slow, no timer runs: it would begin the next election before the answers
-//! to the last one have come. The replicas then take [`Turn`]s.
+//! timers start at a time ([`TimerStarts`]). While all peers are slow, no timer runs: a timer would begin the next election
+//! before the answers to the last one have come. The replicas then take [`Turn`]s.
 //!
 //! Both invariants are about groups that are awake. `partition::quiet` has the rules for the others.
 //!
@@ -61,7 +61,7 @@ impl GroupState {
         match (vote.committed, heard) {
             (true, _) if vote.node == me => GroupState::Leads,
             (true, Some(ago)) if ago < lease / 2 => GroupState::HearsLeader,
-            // Last, because it costs most.
+            // This check comes last, because it is the most expensive one.
             _ if !can_campaign() => GroupState::Waits,
             _ => GroupState::MissesLeader,
         }
@@ -149,10 +149,12 @@ pub(crate) async fn run_heartbeats(
 ) {
     let starts = TimerStarts(TimerStarts::BURST);
     let mut elections = Elections { lease: timing.election_max, starts, turns: BTreeMap::new() };
+
     loop {
         world::sleep(timing.heartbeat).await;
         elections.starts.refill();
         send_quiet_heartbeats(&vitals, &peers, &hosted);
+
         let mut led = Vec::new();
         let mut missing = Vec::new();
         for partition in hosted.awake() {
@@ -165,12 +167,14 @@ pub(crate) async fn run_heartbeats(
                 GroupState::HearsLeader | GroupState::Waits => partition.set_election_timer_running(false),
                 GroupState::Leads => {
                     partition.set_election_timer_running(partition.has_transfer_failed());
-                    // It still sends this heartbeat, from which the followers learn the last commit.
+                    // A leader that becomes quiet still sends this heartbeat, from which the followers learn the last commit.
                     partition.quiesce_leader();
                     led.push(partition);
                 }
             }
         }
+
+        // The replicas that have waited longest come first.
         missing.sort_by_key(|(longest, _)| *longest);
         let missing = Vec::from_iter(missing.into_iter().map(|(_, partition)| partition));
         match peers.router().least_patience() {
@@ -184,7 +188,7 @@ pub(crate) async fn run_heartbeats(
     }
 }
 
-/// Wakes the quiet groups that have lost contact, and sends the heartbeats of the others that this node leads.
+/// Wakes the quiet groups that have lost contact, and sends the heartbeats of the other quiet groups that this node leads.
 fn send_quiet_heartbeats(vitals: &Vitals, peers: &Peers, hosted: &HostedPartitions) {
     let now = Instant::now();
     for (follower, mut groups) in hosted.quiet.tick(now, |peer| peers.router().patience(peer)) {
@@ -192,6 +196,7 @@ fn send_quiet_heartbeats(vitals: &Vitals, peers: &Peers, hosted: &HostedPartitio
         if vitals.is_disk_overdue() {
             groups.retain(|(id, _)| hosted.partition(*id).is_some_and(|partition| !partition.is_silent()));
         }
+
         let quiet = hosted.quiet.clone();
         drop(world::spawn(async move {
             if let Some(refused) = link.send_quiet_heartbeat(&groups).await {
@@ -208,10 +213,12 @@ async fn send_heartbeats(me: NodeId, led: &[Partition], peers: &Peers) {
     for follower in led.iter().flat_map(|partition| partition.members()).filter(|member| *member != me) {
         *counts.entry(follower).or_default() += 1;
     }
+
     peers.hold_beats(&counts);
     for partition in led {
         partition.send_heartbeat();
     }
+
     world::sleep(COLLECT_TIME).await;
     peers.flush_beats();
 }

@@ -73,9 +73,11 @@ impl FailoverCampaign {
             self.rank = rank().unwrap_or(self.rank);
             self.next = now + self.grace + RANK_DELAY * self.rank;
         }
+
         if now < self.next {
             return false;
         }
+
         if vote == self.dead {
             self.next = now + RETRY_INTERVAL;
         } else {

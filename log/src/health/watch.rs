@@ -37,8 +37,9 @@ struct Watch {
     vitals: Arc<Vitals>,
     peers: Arc<Peers>,
     hosted: Arc<HostedPartitions>,
-    /// The condition last sent to the peers, and when.
-    announced: (Condition, Instant),
+    /// The condition last sent to the peers.
+    announced: Condition,
+    announced_at: Instant,
     /// When each partition was last offered to another node.
     offered: BTreeMap<PartitionId, Instant>,
     /// Since when this node has not led each partition. Kept only while this node is unhealthy.
@@ -49,34 +50,19 @@ struct Watch {
     unhealthy: bool,
     /// When the clock reading was last sent to the peers.
     clock_sent: Instant,
-    /// What the peers were told that this node leads.
+    /// The leaderships of this node, as last sent to the peers.
     led: Leaderships,
 }
 
 /// Watches this node until it stops.
 pub(crate) async fn watch(vitals: Arc<Vitals>, peers: Arc<Peers>, hosted: Arc<HostedPartitions>) {
     let now = Instant::now();
-    let announced = (Condition::default(), now);
-    let offered = BTreeMap::new();
-    let following = BTreeMap::new();
-    let halted = BTreeSet::new();
-    let unhealthy = false;
-    let clock_sent = now;
-    let mut watch = Watch {
-        vitals,
-        peers,
-        hosted,
-        announced,
-        offered,
-        following,
-        halted,
-        unhealthy,
-        clock_sent,
-        led: Leaderships::new(),
-    };
+    let mut watch = Watch::new(vitals, peers, hosted, now);
     let mut rotated = now;
+
     for round in 0.. {
         world::sleep(POLL_INTERVAL).await;
+
         if round % POLLS_PER_QUIET_CHECK == 0 {
             let due = watch.hosted.due(round / POLLS_PER_QUIET_CHECK);
             due.iter().for_each(Partition::wake_if_changed);
@@ -85,10 +71,12 @@ pub(crate) async fn watch(vitals: Arc<Vitals>, peers: Arc<Peers>, hosted: Arc<Ho
             watch.announce_leaderships(&watch.hosted.awake(), &[]);
         }
         watch.peers.give_up_replaced_leaders();
+
         if rotated.elapsed() >= ROTATION_INTERVAL {
             watch.vitals.telemetry.rotate();
             rotated = Instant::now();
         }
+
         let timeouts = watch.vitals.timeouts();
         let waited = watch.vitals.disk_busy_for().unwrap_or_default();
         if waited > timeouts.failed {
@@ -103,10 +91,27 @@ pub(crate) async fn watch(vitals: Arc<Vitals>, peers: Arc<Peers>, hosted: Arc<Ho
 }
 
 impl Watch {
+    fn new(vitals: Arc<Vitals>, peers: Arc<Peers>, hosted: Arc<HostedPartitions>, now: Instant) -> Self {
+        Watch {
+            vitals,
+            peers,
+            hosted,
+            announced: Condition::default(),
+            announced_at: now,
+            offered: BTreeMap::new(),
+            following: BTreeMap::new(),
+            halted: BTreeSet::new(),
+            unhealthy: false,
+            clock_sent: now,
+            led: Leaderships::new(),
+        }
+    }
+
     /// Tells the peers if this node has begun or ceased to lead any of these partitions.
     fn announce_leaderships(&mut self, running: &[Partition], closed: &[PartitionId]) {
         let term_of = |partition: &Partition| partition.raft().as_leader().ok().map(|leader| leader.term());
         let running = running.iter().map(|partition| (partition.id(), term_of(partition)));
+
         let mut has_changed = false;
         for (id, term) in running.chain(closed.iter().map(|id| (*id, None))) {
             let before = match term {
@@ -115,6 +120,7 @@ impl Watch {
             };
             has_changed |= before != term;
         }
+
         if has_changed {
             self.peers.announce_leaderships(&self.led);
         }
@@ -138,8 +144,26 @@ impl Watch {
             self.clock_sent = Instant::now();
             self.report_halted();
         }
+
         let own = self.vitals.own_condition();
-        if own.clock_wrong != self.announced.0.clock_wrong {
+        self.announce_condition(own);
+
+        let mut gives_up = false;
+        for partition in self.hosted.awake() {
+            partition.observe_replication();
+            gives_up |= partition.gives_up();
+        }
+
+        // This also runs once after the node has recovered, to allow campaigning again.
+        if self.unhealthy || gives_up || !own.is_healthy() {
+            self.unhealthy = !own.is_healthy();
+            self.manage_leadership(own, stuck).await;
+        }
+    }
+
+    /// Sends this node's condition to the peers if it has changed, and repeatedly while the node is unhealthy.
+    fn announce_condition(&mut self, own: Condition) {
+        if own.clock_wrong != self.announced.clock_wrong {
             let ahead_micros = self.vitals.clock_ahead();
             if own.clock_wrong {
                 tracing::error!(
@@ -150,19 +174,11 @@ impl Watch {
                 tracing::info!(ahead_micros, "this node's clock agrees with its peers again");
             }
         }
-        if own != self.announced.0 || !own.is_healthy() && self.announced.1.elapsed() > ANNOUNCE_INTERVAL {
+
+        if own != self.announced || !own.is_healthy() && self.announced_at.elapsed() > ANNOUNCE_INTERVAL {
             self.peers.announce(own);
-            self.announced = (own, Instant::now());
-        }
-        let mut gives_up = false;
-        for partition in self.hosted.awake() {
-            partition.observe_replication();
-            gives_up |= partition.gives_up();
-        }
-        // One more time after the node has recovered, to allow campaigning again.
-        if self.unhealthy || gives_up || !own.is_healthy() {
-            self.unhealthy = !own.is_healthy();
-            self.manage_leadership(own, stuck).await;
+            self.announced = own;
+            self.announced_at = Instant::now();
         }
     }
 
@@ -174,14 +190,16 @@ impl Watch {
         if own.is_healthy() {
             self.following.clear();
         }
+
         let mut offers = 0;
         for partition in self.hosted.all() {
             // Learners neither vote nor get leadership.
             let voters = partition.voters();
             let mut others = self.vitals.replicas(|node| voters.contains(node));
-            // A leader that has begun a transfer does not lead. If its successor fails, only an election ends that.
+            // A leader that has begun a transfer does not lead. If its successor fails, only an election ends the transfer.
             let is_needed = self.is_long_leaderless(&partition) || partition.is_being_transferred();
             partition.set_elections_enabled(may_campaign(own, &voters, &others, is_needed));
+
             if offers == MAX_OFFERS
                 || self.offered.get(&partition.id()).is_some_and(|when| when.elapsed() < OFFER_RETRY)
             {
@@ -192,10 +210,9 @@ impl Watch {
                 other.connected &= matched.contains_key(&other.node);
                 other.matched = matched.get(&other.node).copied().unwrap_or_default();
             }
-            let space = own.space;
+
             let stalled = partition.gives_up();
-            let clock_wrong = own.clock_wrong;
-            let me = Fitness { space, stuck, stalled, clock_wrong };
+            let me = Fitness { space: own.space, stuck, stalled, clock_wrong: own.clock_wrong };
             if let Some(to) = successor(me, &voters, &others) {
                 offers += 1;
                 self.offered.insert(partition.id(), Instant::now());
@@ -212,6 +229,7 @@ impl Watch {
             self.following.remove(&partition.id());
             return false;
         }
+
         let following = self.following.entry(partition.id()).or_insert_with(Instant::now).elapsed();
         partition.since_leader_heard().map_or(following, |heard| heard.min(following)) > LONG_LEADERLESS
     }

@@ -26,8 +26,8 @@ impl Log {
         self.controller().map.get().access.named(name).cloned()
     }
 
-    /// The access grant whose token has this hash. If a renewal has replaced that token, the grant has its hash and its
-    /// expiry.
+    /// The access grant whose token has this hash. If a renewal has replaced that token, the returned grant has the hash
+    /// and the expiry of the replaced token.
     pub fn access_grant_of_token(&self, hash: &[u8; 32]) -> Option<AccessGrant> {
         let grant = self.controller().map.get().access.of_token(hash)?.clone();
         Some(AccessGrant { token_hash: *hash, expires: grant.replaced.get(hash).copied().or(grant.expires), ..grant })
@@ -42,6 +42,7 @@ impl Log {
         let name = grant.name.clone();
         let token_hash = grant.token_hash;
         self.change_map(Event::AccessGranted(grant.into())).await?;
+
         match self.access_grant(&name) {
             Some(known) if known.token_hash != token_hash => {
                 Err(LogError::Invalid(format!("the name {name:?} is in use: renew its access, or revoke it first")))
@@ -66,6 +67,7 @@ impl Log {
         let replaces = Some(ReplacedToken { hash: grant.token_hash.to_vec().into(), expires: end });
         let expires = expires.map(|expires| expires.0);
         let renewed = AccessRenewed { token_hash: token_hash.to_vec().into(), expires, replaces, time };
+
         self.change_map(Event::AccessRenewed(renewed)).await?;
         let changed = || LogError::Invalid(format!("the access of {:?} was renewed or revoked meanwhile", grant.name));
         self.access_grant_of_token(&token_hash).map(drop).ok_or_else(changed)

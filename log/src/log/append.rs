@@ -1,7 +1,8 @@
 //! Appends on any node.
-use super::Log;
+use super::{Log, PartitionLocation};
 use crate::{
     batch::{Conditions, EncodedRecords},
+    cluster::NamedPartition,
     error::LogError,
     id::{Offset, PartitionId},
     partition::{AppendOptions, Expect, check_key_placement},
@@ -85,13 +86,8 @@ impl Log {
         expected: Offset,
         records: Vec<NewRecord>,
     ) -> Result<Ack, LogError> {
-        self.append_with(
-            topic,
-            partition,
-            &records,
-            &AppendOptions { producer: None, expect: Some(Expect::End(expected)) },
-        )
-        .await
+        let options = AppendOptions { producer: None, expect: Some(Expect::End(expected)) };
+        self.append_with(topic, partition, &records, &options).await
     }
 
     /// Like [`Log::append_to`], with a condition, or with a stamp that deduplicates further calls on any node.
@@ -105,16 +101,17 @@ impl Log {
         records: &[NewRecord],
         options: &AppendOptions,
     ) -> Result<Ack, LogError> {
-        let (id, replicas) = self.find(topic, partition)?;
+        let PartitionLocation { id, replicas } = self.find(topic, partition)?;
         if id == PartitionId::CLUSTER || self.is_service_topic(topic) {
             return Err(LogError::Invalid(format!("{topic} is written only by its service, or by the cluster")));
         }
+
         let timeout = self.timing().append_timeout;
-        self.inner.appender.append((topic, id), &replicas, options, records, timeout).await
+        self.inner.appender.append(NamedPartition { topic, id }, &replicas, options, records, timeout).await
     }
 
-    /// Checks records as [`Log::append_to`] would, and appends nothing. A caller with batches for several partitions can so refuse all of
-    /// them if one is invalid.
+    /// Checks records as [`Log::append_to`] would, and appends nothing. A caller with batches for several partitions can then refuse all
+    /// of them if one is invalid.
     ///
     /// # Errors
     /// Those of [`Log::append_to`] that do not depend on what the partition contains.

@@ -14,6 +14,7 @@ impl Log {
     pub async fn call(&self, node: NodeId, call: Bytes, deadline: Duration) -> Result<Bytes, CallError> {
         let no_link = || CallError::NotHandled(format!("there is no connection for calls to node {node}"));
         let link = self.peers().calls(node).ok_or_else(no_link)?;
+
         match link.request(Default::default(), peer_request::Body::Call(call), deadline).await {
             Ok(peer_response::Body::Answer(answer)) => Ok(answer),
             Ok(_) => Err(CallError::NoResponse(format!("unexpected response from node {node}"))),

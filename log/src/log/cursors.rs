@@ -1,6 +1,6 @@
 //! Cursors on any node.
-use super::Log;
-use crate::{error::LogError, id::Offset};
+use super::{Log, PartitionLocation};
+use crate::{cluster::NamedPartition, error::LogError, id::Offset};
 use corduroy_proto::{
     Consistency, Cursor,
     v1::{
@@ -18,7 +18,7 @@ impl Log {
     /// [`Log::append`] does, and takes effect once although it may be sent several times.
     ///
     /// # Errors
-    /// Those of both. [`LogError::Unavailable`] if it was delayed since this call, and would undo a later change.
+    /// Those of both methods. [`LogError::Unavailable`] if the commit was delayed, and would undo a later change.
     ///
     /// # Example
     /// ```
@@ -52,8 +52,7 @@ impl Log {
         metadata: &str,
     ) -> impl Future<Output = Result<Cursor, LogError>> + Send + use<'a> {
         let commit = Action::Commit(Commit { offset, fence, metadata: metadata.into(), is_owner: false });
-        let missing = || LogError::UnknownOutcome("the answer has no cursor".into());
-        self.call_cursors(topic, partition, name, commit).map(move |cursors| Ok(cursors?.pop().ok_or_else(missing)?.1))
+        self.call_cursors(topic, partition, name, commit).map(committed_cursor)
     }
 
     /// Deletes a cursor, on any node. Succeeds if there is none.
@@ -110,13 +109,22 @@ impl Log {
         action: Action,
     ) -> BoxFuture<'a, Result<NamedCursors, LogError>> {
         let call = CursorCall { name: name.into(), action: Some(action), ..CursorCall::default() };
-        // Not in the future: a port checks the age of its request in between, so no pause can go unnoticed by both.
+
+        // The call starts now, not at the first poll. A client port checks the age of its request in between, so the port or
+        // the appender notices every pause.
         let appender = &self.inner.appender;
-        let found = self.find(topic, partition).map(|(id, replicas)| (id, replicas, appender.call_start(id, name)));
+        let found = self.find(topic, partition).map(|location| (appender.call_start(location.id, name), location));
+
         Box::pin(async move {
-            let (id, replicas, start) = found?;
-            let cursors = appender.call_cursors((topic, id), &replicas, &call, start).await?;
+            let (start, PartitionLocation { id, replicas }) = found?;
+            let cursors = appender.call_cursors(NamedPartition { topic, id }, &replicas, &call, start).await?;
             Ok(cursors.iter().map(|cursor| (cursor.name.clone(), cursor.into())).collect())
         })
     }
+}
+
+/// The cursor in the answer to a commit.
+fn committed_cursor(answer: Result<NamedCursors, LogError>) -> Result<Cursor, LogError> {
+    let (_, cursor) = answer?.pop().ok_or_else(|| LogError::UnknownOutcome("the answer has no cursor".into()))?;
+    Ok(cursor)
 }

@@ -35,7 +35,7 @@ pub struct Member {
     pub is_voter: bool,
     /// Partitions that have a replica there.
     pub partitions: u32,
-    /// Its code of each service, with the versions.
+    /// Its build of each service, with the versions.
     pub builds: Vec<ServiceBuild>,
     /// The latest protocol version that its build knows. [`Log::protocol`] waits for the lowest one.
     pub protocol: u32,
@@ -61,6 +61,7 @@ impl Log {
         let controller = self.controller();
         let voters = controller.voters();
         let map = controller.map.get();
+
         let members = controller.members.all_in(&map).into_iter().map(|address| {
             let state = match map.departing.get(&address.id) {
                 None => MemberState::Active,
@@ -111,15 +112,18 @@ impl Log {
     pub async fn remove_node(&self, node: NodeId) -> Result<Removal, LogError> {
         self.refresh_members().await?;
         let controller = self.controller();
-        let (members, ids) = (controller.members.all(), controller.members.ids());
+        let members = controller.members.all();
+        let ids = controller.members.ids();
         let unreachable: Vec<NodeId> = self.disconnected_peers().into_keys().collect();
-        let partitions = check_removal(&controller.map.get(), &ids, &unreachable, node).map_err(LogError::Invalid)?;
+        let partitions = check_removal(&controller.map.get(), &ids, &unreachable, node)?;
+
         // The map does not know a configured node that has never started.
         let is_registered = controller.map.get().nodes.contains_key(&node);
         if let Some(member) = members.iter().find(|member| member.id == node && !is_registered) {
             self.change_map(Event::NodeRegistered(member.to_wire())).await?;
         }
         self.change_map(Event::NodeLeaves(NodeLeaves { id: node })).await?;
+
         let map = controller.map.get();
         if map.departing.contains_key(&node) || map.removed.contains_key(&node) {
             return Ok(Removal { partitions, forced: Vec::new() });
@@ -138,9 +142,9 @@ impl Log {
         let ids = controller.members.ids();
         let is_unreachable = |other: &NodeId| *other != self.node() && !self.peers().is_connected(*other);
         let unreachable: Vec<NodeId> = ids.iter().copied().filter(is_unreachable).collect();
-        check_removal(&controller.map.get(), &ids, &unreachable, node).map_err(LogError::Invalid)?;
+        check_removal(&controller.map.get(), &ids, &unreachable, node)?;
 
-        let mut lost = lost_partitions(&controller.map.get(), &unreachable, node).map_err(LogError::Invalid)?;
+        let mut lost = lost_partitions(&controller.map.get(), &unreachable, node)?;
         lost.extend(self.lost_in_moves(node, &unreachable).await?);
         for partition in &lost {
             self.check_loss(partition).await?;
@@ -170,6 +174,7 @@ impl Log {
             if plan.hosts.iter().any(|host| *host != node && unreachable.contains(host)) {
                 continue;
             }
+
             let mut replicas = Vec::new();
             for host in plan.hosts.iter().copied().filter(|host| *host != node) {
                 let unknown = |why| format!("cannot ask node {host} about {topic}/{}: {why}", id.partition());
@@ -187,6 +192,7 @@ impl Log {
         if host == self.node() {
             return Ok(self.inner.hosted.partition(id).ok_or("it is being opened")?.without_node(node));
         }
+
         let link = self.peers().link(host).ok_or("it is not connected")?;
         let answer = link.request(id, peer_request::Body::WithoutNode(node), self.timing().read_timeout).await;
         match answer.map_err(|error| error.to_string())? {
@@ -195,7 +201,7 @@ impl Log {
         }
     }
 
-    /// Refuses to lose records of a service, or of its source: it would skip the new records at their offsets.
+    /// Refuses to lose records of a service, or of its source: the service would skip the new records at their offsets.
     async fn check_loss(
         &self,
         LostPartition { topic, event, loses_records, .. }: &LostPartition,
@@ -203,6 +209,7 @@ impl Log {
         if !loses_records {
             return Ok(());
         }
+
         let source = PartitionId::new(event.topic_id, event.partition).0;
         let request = SourceOffsetRequest { source, topic: topic.clone(), start: 0 };
         let why = match self.controller().slowest_listener(request).await {
@@ -213,6 +220,7 @@ impl Log {
             Ok(Some((_, listener))) => format!("{listener} listens to it"),
             Err(why) => why,
         };
+
         Err(LogError::Invalid(format!(
             "{topic}/{} cannot go on without its records: {why}. Delete its topic, or restore a backup",
             event.partition
@@ -227,15 +235,16 @@ impl Log {
     pub async fn keep_node(&self, node: NodeId) -> Result<(), LogError> {
         self.refresh_members().await?;
         self.check_keeping(node)?;
+
         self.change_map(Event::NodeStays(NodeStays { id: node })).await?;
-        // It may have left just before.
+        // The node may have left just before the event was applied.
         self.check_keeping(node)
     }
 
     fn check_keeping(&self, node: NodeId) -> Result<(), LogError> {
         let controller = self.controller();
         let members = controller.members.ids();
-        check_keeping(&controller.map.get(), &members, node).map_err(LogError::Invalid)
+        check_keeping(&controller.map.get(), &members, node)
     }
 
     /// Changes the number of replicas per partition. Returns when this node knows it; the replicas are created and
@@ -248,7 +257,7 @@ impl Log {
         self.controller().set_replication(topic, replication).await
     }
 
-    /// Waits until this node knows what other nodes have changed before.
+    /// Waits until this node has applied all earlier changes of the cluster map.
     async fn refresh_members(&self) -> Result<(), LogError> {
         self.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await.map(drop)
     }

@@ -2,7 +2,7 @@
 //! partitions.
 use super::Log;
 use crate::{
-    cluster::{RUNNING, TopicPlan},
+    cluster::{DamagedPartition, RUNNING, TopicPlan},
     id::{NodeId, PartitionId},
     partition::{Partition, Role},
     view::ViewStatus,
@@ -42,55 +42,67 @@ impl Log {
     /// partitions that it shares with nodes of other services.
     pub fn readiness(&self) -> Vec<Readiness> {
         let step = self.inner.controller.step();
-        let with_conflict = |node, detail: String| match self.inner.controller.members.address_conflict(node) {
-            Some(conflict) => format!("{detail}; {conflict}"),
-            None => detail,
-        };
-        let mut checks = vec![Readiness {
-            name: "cluster".into(),
-            ok: step == RUNNING,
-            detail: with_conflict(self.node(), step.into()),
-        }];
+        let detail = self.with_address_conflict(self.node(), step.into());
+        let mut checks = vec![Readiness { name: "cluster".into(), ok: step == RUNNING, detail }];
+
         let mut connected = vec![self.node()];
         for (node, trouble) in self.inner.peers.health() {
             if trouble.is_none() {
                 connected.push(node);
             }
-            let detail = match (trouble, self.inner.peers.bulk_trouble(node)) {
-                (Some(trouble), _) => with_conflict(node, format!("not connected: {trouble}")),
-                (None, Some(trouble)) => format!("connected, but not for entries: {trouble}"),
-                (None, None) => "connected".into(),
-            };
             let ok = step == RUNNING || connected.contains(&node);
-            checks.push(Readiness { name: format!("peer {node}"), ok, detail });
+            checks.push(Readiness { name: format!("peer {node}"), ok, detail: self.describe_peer(node, trouble) });
         }
-        let DiskSpace { space, free, total, low, .. } = self.disk_space();
-        // Reads continue with a full disk, so the node keeps its traffic.
-        let detail = format!("space {space}: {free} of {total} bytes are free, appends are refused below {low}");
-        checks.push(Readiness { name: "disk".into(), ok: true, detail });
-        // The log and everything that needs no view continue if a view fails.
-        let view =
-            |view: ViewStatus| Readiness { name: format!("view {}", view.name), ok: true, detail: view.to_string() };
-        checks.extend(self.views().into_iter().map(view));
+
+        checks.push(check_disk(self.disk_space()));
+        checks.extend(self.views().iter().map(check_view));
+        checks.extend(self.check_partitions(&connected));
+        checks.extend(self.check_damage());
+        checks
+    }
+
+    /// Adds a hint to `detail` if the configuration and the cluster map have different addresses for a node.
+    fn with_address_conflict(&self, node: NodeId, detail: String) -> String {
+        match self.inner.controller.members.address_conflict(node) {
+            Some(conflict) => format!("{detail}; {conflict}"),
+            None => detail,
+        }
+    }
+
+    /// The state of the links to a peer. `trouble`: why the consensus link is not connected.
+    fn describe_peer(&self, node: NodeId, trouble: Option<String>) -> String {
+        match (trouble, self.inner.peers.bulk_trouble(node)) {
+            (Some(trouble), _) => self.with_address_conflict(node, format!("not connected: {trouble}")),
+            (None, Some(trouble)) => format!("connected, but not for entries: {trouble}"),
+            (None, None) => "connected".into(),
+        }
+    }
+
+    /// A check for each replica on this node, and for each partition of its services that is out of reach.
+    fn check_partitions(&self, connected: &[NodeId]) -> Vec<Readiness> {
         let optional = self.optional_partitions();
-        let reaches_cluster = self.reaches_cluster(&connected);
+        let reaches_cluster = self.reaches_cluster(connected);
+
+        let mut checks = Vec::new();
         for partition in self.partitions() {
-            let mut check = check_partition(&partition, self.node(), &connected);
-            // A halted replica is a fault of this node.
+            let mut check = check_partition(&partition, self.node(), connected);
             let is_excused =
-                optional.contains(&partition.id()) || reaches_cluster && !reaches_majority(&partition, &connected);
+                optional.contains(&partition.id()) || reaches_cluster && !reaches_majority(&partition, connected);
+            // A halted replica is a fault of this node.
             check.ok |= is_excused && partition.info().role != Role::Halted;
             checks.push(check);
         }
-        let remote = self.check_remote_partitions(&connected).into_iter();
+
+        let remote = self.check_remote_partitions(connected).into_iter();
         checks.extend(remote.map(|check| Readiness { ok: reaches_cluster, ..check }));
-        let closed = |(name, why): &(String, String)| Readiness {
-            name: name.clone(),
-            ok: false,
-            detail: format!("waits for a repair: {why}"),
-        };
-        checks.extend(self.inner.controller.damaged().values().map(closed));
-        // Everything else can still be read.
+        checks
+    }
+
+    /// A failed check for each partition that waits for a repair, and a note if there is unrepaired damage.
+    fn check_damage(&self) -> Vec<Readiness> {
+        let mut checks: Vec<Readiness> = self.inner.controller.damaged().values().map(check_damaged).collect();
+
+        // The data that is not damaged can still be read.
         let damage = self.damage().unrepaired.into_iter().next();
         checks.extend(damage.map(|detail| Readiness { name: "damage".into(), ok: true, detail }));
         checks
@@ -107,6 +119,7 @@ impl Log {
         let map = self.inner.map.get();
         let runs_service = map.topics.values().any(|topic| self.runs_service_of(topic));
         let is_foreign = |node: &NodeId| map.registration(*node).is_some_and(|known| known.services != self.services());
+
         let optional = map.partitions().filter(|(_, name, plan)| match &map.topics[*name].service {
             Some(service) => !self.services().contains(service),
             None => runs_service && plan.hosts.iter().any(is_foreign),
@@ -133,13 +146,30 @@ impl Log {
     }
 }
 
+/// Reads continue with a full disk, so the node keeps its traffic.
+fn check_disk(DiskSpace { space, free, total, low, .. }: DiskSpace) -> Readiness {
+    let detail = format!("space {space}: {free} of {total} bytes are free, appends are refused below {low}");
+    Readiness { name: "disk".into(), ok: true, detail }
+}
+
+/// If a view fails, the log and everything that needs no view continue.
+fn check_view(view: &ViewStatus) -> Readiness {
+    Readiness { name: format!("view {}", view.name), ok: true, detail: view.to_string() }
+}
+
+fn check_damaged(DamagedPartition { name, reason }: &DamagedPartition) -> Readiness {
+    Readiness { name: name.clone(), ok: false, detail: format!("waits for a repair: {reason}") }
+}
+
 fn reaches_majority(partition: &Partition, connected: &[NodeId]) -> bool {
     partition.voters().has_majority(|voter| connected.contains(&voter))
 }
 
 /// Whether a partition works, as far as `node` knows. `connected`: the nodes that it reaches, itself included.
 fn check_partition(partition: &Partition, node: NodeId, connected: &[NodeId]) -> Readiness {
-    let (info, voters) = (partition.info(), partition.voters());
+    let info = partition.info();
+    let voters = partition.voters();
+
     let (ok, detail) = match (info.role, info.leader) {
         (Role::Halted, _) => {
             let why = partition.halt_reason().unwrap_or_else(|| "it was stopped".into());
@@ -162,5 +192,6 @@ fn check_partition(partition: &Partition, node: NodeId, connected: &[NodeId]) ->
         }
         (_, Some(leader)) => (true, format!("led by node {leader} in term {}, applied to {}", info.term, info.end)),
     };
+
     Readiness { name: partition.name(), ok, detail }
 }

@@ -1,13 +1,14 @@
 //! The subscribing side of feeds: chooses a replica to read from, and moves to another when that one fails or lags.
 use crate::{
-    batch::Batch,
+    batch::{Batch, BatchError},
+    cluster::NamedPartition,
     error::LogError,
     feed::{
         connection::{Feed, FeedMessage},
         cost,
     },
     id::{NodeId, Offset, PartitionId},
-    log::Log,
+    log::{Log, PartitionLocation},
     partition::{PlacedBatch, bounds_request},
     world,
 };
@@ -17,7 +18,7 @@ use corduroy_proto::{
 };
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use openraft_rt::Select2;
-use std::{fmt, pin::pin, time::Duration};
+use std::{fmt, ops::Range, pin::pin, time::Duration};
 
 /// Approximate bytes returned at once when a local replica is read.
 const LOCAL_BYTES: u64 = 256 << 10;
@@ -25,7 +26,7 @@ const LOCAL_BYTES: u64 = 256 << 10;
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(320));
 /// How often a pause checks whether a node with a replica has reconnected.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// After such a time without data the other replicas are asked whether they are ahead.
+/// Pauses without data after which the other replicas are asked whether they are ahead.
 const LAG_CHECKS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 /// How long a replica that is found to lag has to catch up.
 const LAG_GRACE: Duration = Duration::from_millis(200);
@@ -59,12 +60,22 @@ enum Source {
 
 /// Why a source is given up.
 enum SourceError {
-    /// It ended or could not be opened.
+    /// The source ended or could not be opened.
     Lost(String),
-    /// It lags behind this node.
+    /// The replica on this other node is ahead of the source.
     Lagging(NodeId),
     /// The partition begins at this later offset.
     Trimmed(Offset),
+}
+
+/// Why the batches of a feed are refused.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidBatches {
+    #[error(transparent)]
+    Damaged(#[from] BatchError),
+    /// A batch leaves a gap, repeats records, or ends beyond the highest possible offset.
+    #[error("received {batch} at offset {base}, expected offset {expected}")]
+    Misplaced { batch: String, base: Offset, expected: Offset },
 }
 
 impl fmt::Debug for Subscription {
@@ -98,7 +109,8 @@ impl Subscription {
     /// Continues at a later offset, such as the start that [`LogError::Trimmed`] names. An earlier one has no effect.
     pub fn skip_to(&mut self, offset: Offset) {
         if offset > self.next {
-            (self.next, self.source) = (offset, None);
+            self.next = offset;
+            self.source = None;
         }
     }
 
@@ -122,10 +134,12 @@ impl Subscription {
     pub async fn next(&mut self) -> Result<Vec<Record>, LogError> {
         let from = self.next;
         let batches = self.next_batches().await?;
+
         let records: Result<Vec<_>, _> = batches.iter().map(|placed| placed.records(from)).collect();
         records.map(|records| records.into_iter().flatten().collect()).map_err(|error| {
-            // The next call reads them again.
-            (self.next, self.source) = (from, None);
+            // The next call reads these batches again.
+            self.next = from;
+            self.source = None;
             LogError::Unavailable(format!("{} is not readable from offset {from} on: {error}", self.name()))
         })
     }
@@ -140,22 +154,14 @@ impl Subscription {
             if self.source.is_none() {
                 match self.open().await? {
                     Ok(source) => self.source = Some(source),
-                    Err(why) => {
-                        self.give_up(SourceError::Lost(why)).await?;
+                    Err(trouble) => {
+                        self.give_up(trouble).await?;
                         continue;
                     }
                 }
             }
-            let source = self.source.as_mut().expect("it was opened above");
-            let result = match source {
-                Source::Local(batches) => match batches.next().await {
-                    Some(Ok(batches)) => Ok(batches),
-                    Some(Err(LogError::Trimmed { start, .. })) => Err(SourceError::Trimmed(start)),
-                    Some(Err(error)) => Err(SourceError::Lost(error.to_string())),
-                    None => Err(SourceError::Lost("the partition was closed on this node".into())),
-                },
-                Source::Remote(..) => self.next_remote().await,
-            };
+
+            let result = self.read_source().await;
             match result {
                 Ok(batches) if batches.is_empty() => {}
                 Ok(batches) => {
@@ -180,20 +186,34 @@ impl Subscription {
         })
     }
 
+    /// Waits for batches from the source, which must be open.
+    async fn read_source(&mut self) -> Result<Vec<PlacedBatch>, SourceError> {
+        match self.source.as_mut().expect("the caller has opened a source") {
+            Source::Local(batches) => match batches.next().await {
+                Some(Ok(batches)) => Ok(batches),
+                Some(Err(LogError::Trimmed { start, .. })) => Err(SourceError::Trimmed(start)),
+                Some(Err(error)) => Err(SourceError::Lost(error.to_string())),
+                None => Err(SourceError::Lost("the partition was closed on this node".into())),
+            },
+            Source::Remote(..) => self.next_remote().await,
+        }
+    }
+
     /// Opens a source. The inner error is the reason why none is available now.
-    async fn open(&mut self) -> Result<Result<Source, String>, LogError> {
+    async fn open(&mut self) -> Result<Result<Source, SourceError>, LogError> {
         if self.log.is_stopping() {
             return Err(LogError::Stopped(format!("node {} is stopping", self.log.node())));
         }
-        let (id, replicas) = self.log.find(&self.topic, self.partition)?;
+        let PartitionLocation { id, replicas } = self.log.find(&self.topic, self.partition)?;
         if id != self.id {
             return Err(LogError::UnknownTopic(self.topic.clone()));
         }
+
         if replicas.contains(&self.log.node()) {
             let here = self.log.partition(&self.topic, self.partition);
             return Ok(here
                 .map(|here| Source::Local(here.subscribe_batches(self.next, LOCAL_BYTES)))
-                .map_err(|e| e.to_string()));
+                .map_err(|error| SourceError::Lost(error.to_string())));
         }
 
         // A connection to a silent node would take seconds to fail.
@@ -204,14 +224,15 @@ impl Subscription {
 
         let node = replica(self.attempt);
         let feed = self.log.feeds().open(node, id, self.next).await;
-        Ok(feed.map(|feed| Source::Remote(id, feed)))
+        Ok(feed.map(|feed| Source::Remote(id, feed)).map_err(|error| SourceError::Lost(error.to_string())))
     }
 
-    /// Drops the source. Pauses before the next attempt, unless another replica is known to be ahead. The error:
-    /// no replica will do.
+    /// Drops the source. Pauses before the next attempt, unless another replica is known to be ahead. Fails if
+    /// another replica would not help.
     async fn give_up(&mut self, trouble: SourceError) -> Result<(), LogError> {
         let from = self.source_node();
         self.source = None;
+
         match trouble {
             SourceError::Lost(why) => {
                 tracing::debug!(partition = %self.name(), node = from, why, "the source of a subscription is gone, trying the next replica");
@@ -233,7 +254,7 @@ impl Subscription {
     }
 
     fn replica_index(&self, node: NodeId) -> usize {
-        let replicas = self.log.find(&self.topic, self.partition).map(|(_, replicas)| replicas).unwrap_or_default();
+        let replicas = self.log.replica_nodes(&self.topic, self.partition);
         replicas.iter().position(|replica| *replica == node).unwrap_or(0)
     }
 
@@ -243,26 +264,14 @@ impl Subscription {
         let id = *id;
         let node = feed.node();
         let next = self.next;
-        let lag_checks = &mut self.lag_checks;
-        let (log, topic, partition) = (&self.log, &self.topic, self.partition);
-        let other_is_ahead = async {
-            for asked in 0.. {
-                world::sleep(lag_checks.pause()).await;
-                lag_checks.next_pause();
-                let replicas = log.find(topic, partition).map(|(_, replicas)| replicas).unwrap_or_default();
-                let others: Vec<NodeId> = replicas.into_iter().filter(|replica| *replica != node).collect();
-                let Some(other) = others.get(asked % others.len().max(1)) else { continue };
-                if log.remote_end(*other, id).await.is_some_and(|end| end > next) {
-                    world::sleep(LAG_GRACE).await;
-                    return *other;
-                }
-            }
-            unreachable!("the range has no end")
-        };
+
+        let other_is_ahead =
+            find_replica_ahead(&self.log, NamedPartition { topic: &self.topic, id }, node, next, &mut self.lag_checks);
         let heard = world::select2(pin!(feed.next()), pin!(other_is_ahead)).await;
+
         match heard {
             Select2::First(Some(FeedMessage::Batches(batches))) => {
-                let batches = accept(batches, next).map_err(SourceError::Lost)?;
+                let batches = accept(batches, next).map_err(|error| SourceError::Lost(error.to_string()))?;
                 feed.grant(cost(&batches));
                 Ok(batches)
             }
@@ -278,9 +287,32 @@ impl Subscription {
     }
 }
 
+/// Asks the replicas other than `source` in turn, until one has the record at offset `next`. Returns the node of that replica.
+async fn find_replica_ahead(
+    log: &Log,
+    partition: NamedPartition<'_>,
+    source: NodeId,
+    next: Offset,
+    pauses: &mut Backoff,
+) -> NodeId {
+    for asked in 0.. {
+        world::sleep(pauses.pause()).await;
+        pauses.next_pause();
+
+        let replicas = log.replica_nodes(partition.topic, partition.id.partition());
+        let others: Vec<NodeId> = replicas.into_iter().filter(|replica| *replica != source).collect();
+        let Some(other) = others.get(asked % others.len().max(1)) else { continue };
+        if log.remote_end(*other, partition.id).await.is_some_and(|end| end > next) {
+            world::sleep(LAG_GRACE).await;
+            return *other;
+        }
+    }
+    unreachable!("the range has no end")
+}
+
 /// Waits until a node with a replica that is disconnected now has reconnected.
 async fn wait_for_reconnection(log: &Log, topic: &str, partition: u32) {
-    let replicas = log.find(topic, partition).map(|(_, replicas)| replicas).unwrap_or_default();
+    let replicas = log.replica_nodes(topic, partition);
     let is_disconnected = |node: &NodeId| log.peers().link(*node).is_some_and(|link| link.session().is_none());
     let disconnected: Vec<NodeId> = replicas.into_iter().filter(is_disconnected).collect();
     while disconnected.iter().all(is_disconnected) {
@@ -289,17 +321,18 @@ async fn wait_for_reconnection(log: &Log, topic: &str, partition: u32) {
 }
 
 /// Verifies batches, and that the first one contains offset `next` and the others follow without gaps.
-pub(crate) fn accept(batches: Vec<FeedBatch>, next: Offset) -> Result<Vec<PlacedBatch>, String> {
+pub(crate) fn accept(batches: Vec<FeedBatch>, next: Offset) -> Result<Vec<PlacedBatch>, InvalidBatches> {
     let mut accepted: Vec<PlacedBatch> = Vec::with_capacity(batches.len());
     for FeedBatch { base, payload, crc } in batches {
-        let batch = Batch::verify(payload, crc).map_err(|error| error.to_string())?;
+        let batch = Batch::verify(payload, crc)?;
         let placed = PlacedBatch { base, batch };
+
         let follows = match accepted.last() {
             Some(before) => base == before.end(),
             None => (base..base.saturating_add(placed.batch.records().into())).contains(&next),
         };
         if !follows || base.checked_add(placed.batch.records().into()).is_none() {
-            return Err(format!("received {} at offset {base}, expected offset {next}", placed.batch));
+            return Err(InvalidBatches::Misplaced { batch: placed.batch.to_string(), base, expected: next });
         }
         accepted.push(placed);
     }
@@ -327,10 +360,11 @@ impl Log {
         partition: u32,
         since: Option<Timestamp>,
         consistency: Consistency,
-    ) -> Result<(Offset, Offset), LogError> {
-        let (id, mut replicas) = self.find(topic, partition)?;
+    ) -> Result<Range<Offset>, LogError> {
+        let PartitionLocation { id, mut replicas } = self.find(topic, partition)?;
         if replicas.contains(&self.node()) {
-            return self.partition(topic, partition)?.offsets_since(since, consistency).await;
+            let (start, end) = self.partition(topic, partition)?.offsets_since(since, consistency).await?;
+            return Ok(start..end);
         }
 
         replicas.sort_by_key(|node| !self.peers().router().answers(*node));
@@ -351,15 +385,16 @@ impl Log {
         id: PartitionId,
         since: Option<Timestamp>,
         consistency: Consistency,
-    ) -> Result<(Offset, Offset), String> {
+    ) -> Result<Range<Offset>, String> {
         let link = self.peers().link(node).ok_or_else(|| format!("node {node} is not connected"))?;
         let answer = link.request(id, bounds_request(consistency, since), self.timing().read_timeout).await;
+
         let outcome = match answer.map_err(|error| error.to_string())? {
             peer_response::Body::Bounds(answer) => answer.outcome,
             _ => None,
         };
         match outcome {
-            Some(bounds_response::Outcome::Bounds(bounds)) => Ok((bounds.start, bounds.end)),
+            Some(bounds_response::Outcome::Bounds(bounds)) => Ok(bounds.start..bounds.end),
             Some(bounds_response::Outcome::Failed(why)) => Err(why),
             None => Err(format!("unexpected response from node {node}")),
         }

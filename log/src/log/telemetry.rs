@@ -15,9 +15,9 @@ pub struct TopicSize {
     pub replicas: u32,
     /// Bytes of their logs and key indexes.
     pub log_bytes: u64,
-    /// The part of them that counts towards a retention by size.
+    /// The part of `log_bytes` that counts towards a retention by size.
     pub retained_bytes: u64,
-    /// Approximate bytes of their checkpoints. Those of a service have its state.
+    /// Approximate bytes of their checkpoints. The checkpoints of a service contain its state.
     pub state_bytes: u64,
 }
 
@@ -63,6 +63,7 @@ impl Log {
         to.describe(ALL);
         self.report_partitions(to);
         self.report_disk_and_clock(to);
+
         for view in self.views() {
             to.gauge(&VIEW_FOLLOWING, &[view.name]).set(f64::from(view.state == ViewState::Following));
             to.gauge(&VIEW_BEHIND, &[view.name]).set(view.behind() as f64);
@@ -79,6 +80,7 @@ impl Log {
             let info = partition.info();
             let number = info.partition.to_string();
             let set = |metric, value: f64| to.gauge(metric, &[&info.topic, &number]).set(value);
+
             set(&PARTITION_START, info.start as f64);
             set(&PARTITION_END, info.end as f64);
             set(&PARTITION_TERM, info.term as f64);
@@ -87,11 +89,13 @@ impl Log {
             if let Some(delay) = partition.retention_delay() {
                 to.gauge(&RETENTION_DELAYED, &[&info.topic, &number, delay.cause()]).set(1.0);
             }
+
             let Some((matched, last)) = partition.replicated() else { continue };
             for peer in partition.members().into_iter().filter(|member| *member != self.node()) {
                 *lags.entry(peer).or_default() += last.saturating_sub(matched.get(&peer).copied().unwrap_or(0));
             }
         }
+
         for (peer, lag) in lags {
             to.gauge(&REPLICATION_LAG, &[&peer.to_string()]).set(lag as f64);
         }

@@ -25,14 +25,16 @@ impl Beats {
     /// Adds a heartbeat. Returns a message if one should be sent now.
     pub(super) fn push(&mut self, beat: Heartbeat, answer: oneshot::Sender<AppendAck>) -> (BeatId, Option<Heartbeats>) {
         // A message has one heartbeat per partition: a second one starts the next message.
-        let again = self.beats.iter().any(|before| before.partition == beat.partition);
-        let before = again.then(|| self.take()).flatten();
+        let is_repeated = self.beats.iter().any(|before| before.partition == beat.partition);
+        let before = is_repeated.then(|| self.take()).flatten();
+
         let id = (self.id, PartitionId(beat.partition));
         self.beats.push(beat);
         self.waiting.insert(id, answer);
         self.held = self.held.saturating_sub(1);
-        let go = self.held == 0 || self.beats.len() == MAX_LISTED;
-        (id, before.or_else(|| go.then(|| self.take()).flatten()))
+
+        let is_complete = self.held == 0 || self.beats.len() == MAX_LISTED;
+        (id, before.or_else(|| is_complete.then(|| self.take()).flatten()))
     }
 
     /// Holds heartbeats back until there are this many.
@@ -50,6 +52,9 @@ impl Beats {
         if self.beats.is_empty() {
             return None;
         }
+
+        let count = self.beats.len();
+        assert!(count <= MAX_LISTED, "a message has {count} heartbeats, the limit is {MAX_LISTED}");
         let id = self.id;
         self.id += 1;
         Some(Heartbeats { id, beats: std::mem::take(&mut self.beats) })

@@ -165,6 +165,7 @@ impl PeerDirectory {
     pub(crate) fn record_confirmed(&self, peer: NodeId, confirmed: u64) {
         let mut known = self.known.lock().expect("no panic while it is locked");
         let Some(PeerRecord { identity: known, .. }) = known.get_mut(&peer) else { return };
+
         let remembered = known.confirmed / SAVE_INTERVAL;
         known.confirmed = known.confirmed.max(confirmed);
         if known.confirmed / SAVE_INTERVAL > remembered {
@@ -173,13 +174,13 @@ impl PeerDirectory {
         }
     }
 
-    /// Checks the handshake of a caller. After `Ok` what it taught is on disk. `proven`: the node that is proven to be
-    /// the caller, if the world proves nodes.
+    /// Checks the handshake of a caller. After `Ok`, the new facts about the caller are on disk. `proven`: the node that
+    /// is proven to be the caller, if the world proves nodes.
     pub(crate) async fn check_hello(&self, hello: &Hello, proven: Option<NodeId>) -> Result<NodeId, HandshakeError> {
         let Some(handshake) = &hello.handshake else {
             return refuse(Refusal::WrongProtocol, "the caller did not identify itself".into());
         };
-        // Before all other checks: they remember what the node says, and some of their refusals cost it its data.
+        // This check comes first: the others remember what the node says, and some of their refusals cost the node its data.
         if let Some(proven) = proven.filter(|proven| *proven != handshake.node) {
             return refuse(Refusal::UnknownNode, format!("node {proven} claims to be node {}", handshake.node));
         }
@@ -187,6 +188,7 @@ impl PeerDirectory {
             let detail = format!("this is node {}, not node {}", self.me(), hello.to);
             return refuse(Refusal::WrongNode, detail);
         }
+
         match self.check(handshake).await.and_then(|()| self.check_address(handshake.node, &hello.address)) {
             Ok(()) => Ok(handshake.node),
             Err(HandshakeError::Refused(refused)) if ends_node(refused.refusal()) => {
@@ -297,29 +299,11 @@ fn check_identity(
     known: &Mutex<BTreeMap<NodeId, PeerRecord>>,
     handshake: &Handshake,
 ) -> Result<Option<PeerIdentity>, Refused> {
-    let Handshake { ref cluster_id, node: from, ref incarnation, boot_epoch, confirmed, run, joined, .. } = *handshake;
+    let Handshake { node: from, ref incarnation, boot_epoch, confirmed, run, .. } = *handshake;
     check_protocol(&format!("node {from}"), handshake.protocol, handshake.protocol_max)?;
-    if cluster_id[..] != me.cluster.0 {
-        let id = <[u8; 16]>::try_from(&cluster_id[..]);
-        let theirs = id.map_or_else(|_| format!("{:02x?}", &cluster_id[..]), |id| ClusterId(id).to_string());
-        // The id of this cluster is not sent, because any process can ask for it here.
-        let detail = format!("node {from} belongs to another cluster, {theirs}");
-        return Err(refused(Refusal::WrongCluster, detail));
-    }
-    match membership {
-        Membership::Member => {}
-        Membership::Newer if joined => {}
-        Membership::Removed => return Err(refused(Refusal::Removed, Halt::removed(from).detail().into())),
-        Membership::Newer | Membership::Unknown => {
-            let mut detail =
-                format!("node {} does not know node {from} as another member of the cluster", me.identity.node);
-            if !joined {
-                detail += ". The first nodes of a cluster need equal lists of nodes. To add one to a running cluster, \
-                           start it on an empty directory, with --join instead of --id and --peers";
-            }
-            return Err(refused(Refusal::UnknownNode, detail));
-        }
-    }
+    check_cluster(me, handshake)?;
+    check_membership(me, membership, handshake)?;
+
     let Ok(incarnation) = <[u8; 16]>::try_from(&incarnation[..]) else {
         let detail = format!("node {from} sent an incarnation of {} bytes, expected 16", incarnation.len());
         return Err(refused(Refusal::WrongIncarnation, detail));
@@ -327,6 +311,7 @@ fn check_identity(
     if membership == Membership::Newer {
         return Ok(None);
     }
+
     let mut known = known.lock().expect("no panic while it is locked");
     let current = PeerIdentity { node: from, incarnation, boot_epoch, confirmed };
     let Some(PeerRecord { identity: before, run: accepted_run }) = known.get_mut(&from) else {
@@ -343,27 +328,67 @@ fn check_identity(
     if *accepted_run == Some(run) {
         return Ok(None);
     }
-    let rolled_back = |what: &str, before: u64, now: u64| {
-        let detail = format!(
-            "node {from} had {what} {before} before, but its data directory has {now}: the directory is an older copy"
-        );
-        Err(refused(Refusal::RolledBack, detail))
-    };
-    if boot_epoch < before.boot_epoch {
-        return rolled_back("boot epoch", before.boot_epoch, boot_epoch);
-    }
-    if confirmed < before.confirmed {
-        return rolled_back("confirmed frame", before.confirmed, confirmed);
-    }
+
+    check_not_rolled_back(before, &current)?;
     if boot_epoch == before.boot_epoch && accepted_run.is_some() {
         let detail =
             format!("another process of node {from} used boot epoch {boot_epoch}: the data directory is an older copy");
         return Err(refused(Refusal::RolledBack, detail));
     }
+
     *accepted_run = Some(run);
     let is_new_boot = boot_epoch > before.boot_epoch;
     *before = current;
     Ok(is_new_boot.then_some(current))
+}
+
+fn check_cluster(me: &LocalIdentity, handshake: &Handshake) -> Result<(), Refused> {
+    let cluster_id = &handshake.cluster_id[..];
+    if cluster_id[..] == me.cluster.0 {
+        return Ok(());
+    }
+
+    let id = <[u8; 16]>::try_from(cluster_id);
+    let other = id.map_or_else(|_| format!("{cluster_id:02x?}"), |id| ClusterId(id).to_string());
+    // The id of this cluster is not sent, because any process can ask for it here.
+    let detail = format!("node {} belongs to another cluster, {other}", handshake.node);
+    Err(refused(Refusal::WrongCluster, detail))
+}
+
+fn check_membership(me: &LocalIdentity, membership: Membership, handshake: &Handshake) -> Result<(), Refused> {
+    let Handshake { node: from, joined, .. } = *handshake;
+    match membership {
+        Membership::Member => Ok(()),
+        Membership::Newer if joined => Ok(()),
+        Membership::Removed => Err(refused(Refusal::Removed, Halt::removed(from).detail().into())),
+        Membership::Newer | Membership::Unknown => {
+            let mut detail =
+                format!("node {} does not know node {from} as another member of the cluster", me.identity.node);
+            if !joined {
+                detail += ". The first nodes of a cluster need equal lists of nodes. To add one to a running cluster, \
+                           start it on an empty directory, with --join instead of --id and --peers";
+            }
+            Err(refused(Refusal::UnknownNode, detail))
+        }
+    }
+}
+
+/// Refuses a peer whose boot epoch or confirmed frame has decreased.
+fn check_not_rolled_back(before: &PeerIdentity, current: &PeerIdentity) -> Result<(), Refused> {
+    if current.boot_epoch < before.boot_epoch {
+        return Err(rolled_back(current.node, "boot epoch", before.boot_epoch, current.boot_epoch));
+    }
+    if current.confirmed < before.confirmed {
+        return Err(rolled_back(current.node, "confirmed frame", before.confirmed, current.confirmed));
+    }
+    Ok(())
+}
+
+fn rolled_back(node: NodeId, what: &str, before: u64, now: u64) -> Refused {
+    let detail = format!(
+        "node {node} had {what} {before} before, but its data directory has {now}: the directory is an older copy"
+    );
+    refused(Refusal::RolledBack, detail)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! The newcomer has no id yet, so these connections have no handshake. Each has one question and one answer.
 use super::link::{first_message, handshake_packet};
-use crate::world::{self, Connection, Net, Purpose};
+use crate::world::{self, Connection, Net, NetError, Purpose};
 use bytes::Bytes;
 use corduroy_proto::v1::{JoinCheck, JoinRequest, Joined, Refusal, peer_message::Body};
 use futures::StreamExt as _;
@@ -16,16 +16,33 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a member has not admitted this node.
 pub(crate) enum JoinFailure {
-    /// The cluster does not admit it.
+    /// The cluster does not admit this node.
     Refused(String),
-    /// It was a member, and has left the cluster.
+    /// This node was a member, and has left the cluster.
     Removed(String),
-    /// Its build does not know the events of the cluster.
+    /// This build does not know the events of the cluster.
     OutdatedBuild(String),
     /// The member cannot decide now.
     Undecided(String),
     /// No member answered.
-    NoAnswer(String),
+    NoAnswer(AskError),
+}
+
+/// Why the node at an address gave no usable answer. Each `String` is that address.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AskError {
+    #[error(transparent)]
+    Connect(NetError),
+    #[error("{0}: connecting timed out")]
+    ConnectTimeout(String),
+    #[error("{0}: the connection was closed")]
+    Closed(String),
+    #[error("{0}: no response within {1:?}")]
+    Timeout(String, Duration),
+    #[error("{0}: {1}")]
+    Lost(String, NetError),
+    #[error("{0}: unexpected response")]
+    Unexpected(String),
 }
 
 /// Asks the member at an address to admit this node.
@@ -42,36 +59,36 @@ pub(crate) async fn ask_to_join(
             Refusal::OutdatedBuild => JoinFailure::OutdatedBuild(refused.detail),
             _ => JoinFailure::Refused(refused.detail),
         }),
-        Ok(_) => Err(JoinFailure::NoAnswer(format!("{address}: unexpected response"))),
-        Err(why) => Err(JoinFailure::NoAnswer(why)),
+        Ok(_) => Err(JoinFailure::NoAnswer(AskError::Unexpected(address.into()))),
+        Err(error) => Err(JoinFailure::NoAnswer(error)),
     }
 }
 
-/// Asks which node listens at an address. The error says what is wrong there.
-pub(crate) async fn identify(net: &Arc<dyn Net>, address: &str) -> Result<JoinCheck, String> {
+/// Asks which node listens at an address.
+pub(crate) async fn identify(net: &Arc<dyn Net>, address: &str) -> Result<JoinCheck, AskError> {
     match ask(net, address, Body::JoinCheck(JoinCheck::default()), CHECK_TIMEOUT).await? {
         Body::JoinCheck(check) => Ok(check),
-        _ => Err(format!("{address}: unexpected response")),
+        _ => Err(AskError::Unexpected(address.into())),
     }
 }
 
 /// Opens a connection, sends a question and returns the answer.
-async fn ask(net: &Arc<dyn Net>, address: &str, question: Body, timeout: Duration) -> Result<Body, String> {
+async fn ask(net: &Arc<dyn Net>, address: &str, question: Body, timeout: Duration) -> Result<Body, AskError> {
     let connecting = world::timeout(CHECK_TIMEOUT, net.connect(0, address, Purpose::Consensus)).await;
-    let connected = connecting.map_err(|_| format!("{address}: connecting timed out"))?;
-    let Connection { outgoing, mut incoming, .. } = connected.map_err(|error| error.to_string())?;
-    let closed = |_| format!("{address}: the connection was closed");
-    outgoing.send(handshake_packet(question)).await.map_err(closed)?;
+    let connected = connecting.map_err(|_| AskError::ConnectTimeout(address.into()))?;
+    let Connection { outgoing, mut incoming, .. } = connected.map_err(AskError::Connect)?;
+
+    outgoing.send(handshake_packet(question)).await.map_err(|_| AskError::Closed(address.into()))?;
     let answer = world::timeout(timeout, incoming.next()).await;
-    let answer = answer.map_err(|_| format!("{address}: no response within {timeout:?}"))?;
-    first_message(answer).map_err(|error| format!("{address}: {error}"))
+    let answer = answer.map_err(|_| AskError::Timeout(address.into(), timeout))?;
+    first_message(answer).map_err(|error| AskError::Lost(address.into(), error))
 }
 
 /// Answers the members that look for this newcomer at its address. Runs until it is dropped.
 pub(crate) async fn answer_checks(mut callers: mpsc::Receiver<Connection>, incarnation: Bytes) -> Infallible {
     while let Some(caller) = callers.recv().await {
         let incarnation = incarnation.clone();
-        // A task each, so that a silent caller delays no other. Members that miss the previous node here call, too.
+        // One task per caller, so that a silent caller delays no other. Members also call for the node that had this address.
         drop(world::spawn(async move {
             let Connection { outgoing, mut incoming, .. } = caller;
             let question = world::timeout(CHECK_TIMEOUT, incoming.next()).await;

@@ -91,6 +91,14 @@ struct State {
     run: Option<u64>,
 }
 
+/// A connection whose handshake has succeeded.
+#[derive(Debug)]
+pub(crate) struct PeerConnection {
+    pub(crate) connection: Connection,
+    /// Run id of the peer's process.
+    run: u64,
+}
+
 /// Why an attempt to connect failed.
 pub(crate) struct ConnectError {
     /// The reason as text.
@@ -129,6 +137,7 @@ impl Link {
             self.set_connected(false);
             state.session.take()
         };
+
         if let Some(session) = session {
             session.close();
         }
@@ -211,6 +220,7 @@ impl Link {
     ) -> Result<peer_response::Body, PeerError> {
         let session = self.session().ok_or(PeerError::NotConnected(self.peer()))?;
         let pending = session.request(partition, body).ok_or(PeerError::NotConnected(self.peer()))?;
+
         let answer = world::timeout(deadline, pending.answer()).await;
         match answer.map_err(|_| PeerError::Timeout(self.peer(), deadline))? {
             None => Err(PeerError::Lost(self.peer())),
@@ -223,11 +233,12 @@ impl Link {
         let mut pause = Duration::ZERO;
         let mut last_early_retry = None;
         let mut failures = RefusalCounter::<Instant>::default();
+
         while !self.state().stopped {
             let LinkContext { router, directory, .. } = &self.shared;
             let route_change = router.next_change(self.peer());
             let trouble = match connect(router, directory, &self.to, self.purpose).await {
-                Ok((connection, run)) => {
+                Ok(PeerConnection { connection, run }) => {
                     let began = Instant::now();
                     let trouble = self.run_session(connection, run).await;
                     if began.elapsed() > STABLE_AFTER {
@@ -247,6 +258,7 @@ impl Link {
                     trouble.text
                 }
             };
+
             tracing::debug!(peer = self.peer(), purpose = ?self.purpose, %trouble, "cannot connect to peer");
             self.state().trouble = Some(trouble);
             world::select2(route_change, self.wait_before_retry(pause, &mut last_early_retry)).await;
@@ -277,19 +289,47 @@ impl Link {
     async fn run_session(&self, connection: Connection, run: u64) -> String {
         const STOPPED: &str = "this link has ended";
         let Connection { outgoing, mut incoming, .. } = connection;
-        let LinkContext { directory, vitals, processes, on_connect, .. } = &self.shared;
-        let session = Session::new(Outbox::start(outgoing, directory.clone()));
-        {
-            let mut state = self.state();
-            if state.stopped {
-                return STOPPED.into();
-            }
-            state.session = Some(session.clone());
-            state.accepted = true;
-            state.trouble = None;
-            state.run = Some(run);
-            self.set_connected(true);
+        let session = Session::new(Outbox::start(outgoing, self.shared.directory.clone()));
+        if !self.publish_session(&session, run) {
+            return STOPPED.into();
         }
+        self.announce_session(&session, run);
+
+        let mut stopped = std::pin::pin!(self.wait(|state| state.stopped));
+        let trouble: String = loop {
+            match world::select2(&mut stopped, incoming.next()).await {
+                Select2::First(()) => break STOPPED.into(),
+                Select2::Second(None) => break "closed by the peer".into(),
+                Select2::Second(Some(Err(error))) => break error.to_string(),
+                Select2::Second(Some(Ok(packet))) => self.deliver(&session, packet),
+            }
+        };
+
+        self.withdraw_session();
+        session.close();
+        self.changed.notify_waiters();
+        tracing::info!(peer = self.peer(), purpose = ?self.purpose, %trouble, "connection to peer lost");
+        trouble
+    }
+
+    /// Makes a new session available to the users of this link. `false`: the link has ended.
+    fn publish_session(&self, session: &Arc<Session>, run: u64) -> bool {
+        let mut state = self.state();
+        if state.stopped {
+            return false;
+        }
+
+        state.session = Some(session.clone());
+        state.accepted = true;
+        state.trouble = None;
+        state.run = Some(run);
+        self.set_connected(true);
+        true
+    }
+
+    /// Sends this node's state on a new session, and wakes the tasks that wait for the connection.
+    fn announce_session(&self, session: &Session, run: u64) {
+        let LinkContext { vitals, processes, on_connect, .. } = &self.shared;
         if self.purpose == Purpose::Consensus {
             session.send_condition(vitals.own_condition());
             session.send_clock(vitals.wall());
@@ -297,66 +337,58 @@ impl Link {
             vitals.leaders.send_own(|list| session.send_leaderships(list));
             processes.record_answer(self.peer(), run);
         }
+
         self.changed.notify_waiters();
         if self.purpose == Purpose::Bulk {
             tracing::info!(peer = self.peer(), address = %self.to.peer, "connected to peer");
             on_connect(self.peer());
         }
-        let stopped = self.wait(|state| state.stopped);
-        let mut stopped = std::pin::pin!(stopped);
-        let trouble = loop {
-            let packet = match world::select2(&mut stopped, incoming.next()).await {
-                Select2::First(()) => break STOPPED.into(),
-                Select2::Second(None) => break "closed by the peer".into(),
-                Select2::Second(Some(Err(error))) => break error.to_string(),
-                Select2::Second(Some(Ok(packet))) => packet,
-            };
-            directory.record_confirmed(self.peer(), packet.confirmed);
-            for body in packet.messages.into_iter().filter_map(|message| message.body) {
-                match body {
-                    Body::AppendAck(ack) => session.deliver_ack(ack),
-                    Body::Response(response) => session.deliver_response(response),
-                    Body::HeartbeatAcks(acks) => session.deliver_beat_acks(acks),
-                    other => {
-                        tracing::warn!(peer = self.peer(), ?other, "ignoring a message that only a caller may send")
-                    }
-                }
-            }
-        };
-        {
-            let mut state = self.state();
-            state.session = None;
-            if !state.stopped {
-                self.set_connected(false);
+    }
+
+    /// Passes the acks and responses in a packet to their waiters.
+    fn deliver(&self, session: &Session, packet: Packet) {
+        self.shared.directory.record_confirmed(self.peer(), packet.confirmed);
+        for body in packet.messages.into_iter().filter_map(|message| message.body) {
+            match body {
+                Body::AppendAck(ack) => session.deliver_ack(ack),
+                Body::Response(response) => session.deliver_response(response),
+                Body::HeartbeatAcks(acks) => session.deliver_beat_acks(acks),
+                other => tracing::warn!(peer = self.peer(), ?other, "ignoring a message that only a caller may send"),
             }
         }
-        session.close();
-        self.changed.notify_waiters();
-        tracing::info!(peer = self.peer(), purpose = ?self.purpose, %trouble, "connection to peer lost");
-        trouble
+    }
+
+    fn withdraw_session(&self) {
+        let mut state = self.state();
+        state.session = None;
+        if !state.stopped {
+            self.set_connected(false);
+        }
     }
 }
 
-/// Connects to a peer and does the handshake. Returns the connection and the run id of the peer's process.
+/// Connects to a peer and does the handshake.
 pub(crate) async fn connect(
     router: &Router,
     directory: &PeerDirectory,
     to: &NodeAddress,
     purpose: Purpose,
-) -> Result<(Connection, u64), ConnectError> {
+) -> Result<PeerConnection, ConnectError> {
     let peer = to.id;
     let timeout = world::timeout(HANDSHAKE_TIMEOUT, router.connect(to, purpose));
     let mut connection = timeout.await.map_err(|_| String::from("connecting timed out"))??;
     if let Some(other) = connection.peer.filter(|proven| *proven != peer) {
         return Err(format!("node {other} is at the address of node {peer}: check the configured addresses").into());
     }
+
     let hello = handshake_packet(Body::Hello(directory.hello(peer)));
     connection.outgoing.send(hello).await.map_err(|_| String::from("closed during the handshake"))?;
     let answer = world::timeout(HANDSHAKE_TIMEOUT, connection.incoming.next()).await;
     let answer = answer.map_err(|_| String::from("no response to the handshake"))?;
+
     match first_message(answer) {
         Ok(Body::Welcome(welcome)) => match directory.check_welcome(peer, &welcome).await {
-            Ok(()) => Ok((connection, welcome.run)),
+            Ok(()) => Ok(PeerConnection { connection, run: welcome.run }),
             Err(HandshakeError::Refused(refused)) => {
                 tracing::error!(peer, address = %to.peer, detail = %refused.detail, "a peer failed the handshake");
                 Err(refused.detail.into())
@@ -385,6 +417,7 @@ fn handle_refusal(directory: &PeerDirectory, peer: NodeId, refused: &Refused) ->
         }
         detail += "; the refusal has no valid proof, so this node keeps its data and tries again";
     }
+
     match refused.refusal() == Refusal::WrongNode && directory.may_be_replaced(peer) {
         true => tracing::debug!(peer, %detail, "another node has the address of a peer"),
         false => tracing::error!(peer, %detail, "a peer refused the handshake"),

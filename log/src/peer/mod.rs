@@ -42,7 +42,7 @@ pub(crate) use link::{PeerError, connect};
 pub(crate) use outbox::{Outbox, append_size};
 pub(crate) use peers::Peers;
 pub(crate) use quiet::{decode_groups, encode_groups};
-pub(crate) use router::Router;
+pub(crate) use router::{Router, TunnelError};
 pub(crate) use session::AppendStream;
 
 use crate::{address::NodeAddress, id::NodeId};

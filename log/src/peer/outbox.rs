@@ -78,6 +78,7 @@ impl Load {
     fn sent(&self, bytes: usize) {
         let wakers = {
             let mut waiting = self.lock();
+            assert!(bytes <= waiting.bytes, "{bytes} bytes were sent, but only {} were queued", waiting.bytes);
             waiting.bytes -= bytes;
             if waiting.bytes < ROOM_BYTES { std::mem::take(&mut waiting.wakers) } else { Vec::new() }
         };
@@ -107,6 +108,7 @@ impl Outbox {
             slot.send(Packet { messages: vec![PeerMessage { body: Some(message) }], confirmed: (self.confirmed)() });
             return true;
         }
+
         load.bytes += size(&message);
         drop(load);
         self.queue.send(message).is_ok()
@@ -118,6 +120,7 @@ impl Outbox {
         if waiting.bytes < ROOM_BYTES {
             return Poll::Ready(());
         }
+
         if !waiting.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
             waiting.wakers.push(cx.waker().clone());
         }
@@ -139,6 +142,7 @@ async fn write(
             bytes += size(&next);
             messages.push(PeerMessage { body: Some(next) });
         }
+
         if connection.send(Packet { messages, confirmed: confirmed() }).await.is_err() {
             return;
         }

@@ -70,6 +70,7 @@ impl Peers {
             processes: processes.clone(),
             on_connect,
         };
+
         let current = Mutex::new(CurrentLinks { links: Arc::default(), stopped: false });
         let peers = Peers { shared, members, has_calls, current };
         peers.update();
@@ -84,10 +85,12 @@ impl Peers {
         if current.stopped {
             return;
         }
+
         let links = current.links.iter().map(|(node, links)| (*node, links.clone()));
         let (mut links, ended): (BTreeMap<_, _>, BTreeMap<_, _>) =
             links.partition(|(node, links)| others.get(node).is_some_and(|to| to.peer == links.consensus.address()));
         ended.values().flat_map(PeerLinks::all).for_each(|link| link.stop());
+
         self.shared.router.set_members(&others);
         for (node, to) in others {
             links.entry(node).or_insert_with(|| self.start_links(&to));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// After this time without an answer, other routes are tried.
 const SILENCE: Duration = Duration::from_millis(500);
-/// The same after a recent silence. The silences of a link that flaps quickly may all be short, but connections stall in them for seconds.
+/// Replaces [`SILENCE`] after a recent silence. The silences of a flapping link may all be short, but they stall connections for seconds.
 const REPEATED_SILENCE: Duration = Duration::from_millis(300);
 /// Time in which connections are opened again after they were replaced.
 const RECONNECT_TIME: Duration = Duration::from_secs(1);
@@ -146,6 +146,7 @@ impl RouteState {
         if route == self.route {
             return false;
         }
+
         if self.route == Route::Direct {
             let flaps = now.saturating_sub(self.chosen_at) < STABLE_AFTER;
             self.detour_time = if flaps { (2 * self.detour_time).clamp(MIN_DETOUR, MAX_DETOUR) } else { MIN_DETOUR };

@@ -87,6 +87,21 @@ struct Peer {
     watcher: Lifetime,
 }
 
+/// Why this node neither relays nor accepts a tunnel. In the texts, "it" is the caller.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TunnelError {
+    #[error("it has left the cluster")]
+    CallerRemoved,
+    #[error("node {0} is not another member of the cluster")]
+    UnknownCallee(NodeId),
+    #[error("this node relays {0} connections already")]
+    Busy(u64),
+    #[error("its tunnel has no handshake")]
+    NoHandshake,
+    #[error("its tunnel is {0}")]
+    Failed(NetError),
+}
+
 /// A value whose end others can wait for.
 struct Lifetime {
     _alive: oneshot::Sender<()>,
@@ -139,6 +154,7 @@ impl Router {
             connections: Lifetime::default(),
             watcher: Lifetime::default(),
         };
+
         let watcher = Watcher { router: self.clone(), to: address.clone(), probe: None, attempts: BTreeMap::new() };
         let end = peer.watcher.end.clone();
         drop(world::spawn(async move {
@@ -166,13 +182,13 @@ impl Router {
         self.peers().get(&to).is_some_and(|peer| peer.state.is_reconnecting(self.now()))
     }
 
-    /// How much longer than usual Raft groups wait for a peer. An election would not help against one that is only slow, and many
+    /// How much longer than usual Raft groups wait for a peer. An election would not help against a slow peer, and many
     /// elections make all nodes slower.
     pub(crate) fn patience(&self, with: NodeId) -> Duration {
         self.peers().get(&with).map_or(Duration::ZERO, |peer| peer.state.patience(self.now()))
     }
 
-    /// The same for the quickest peer that answers. If that one is slow, the cause is at this node, or everywhere.
+    /// The [`Router::patience`] with the quickest peer that answers. If that peer is slow, the cause is at this node, or everywhere.
     pub(crate) fn least_patience(&self) -> Duration {
         let now = self.now();
         let peers = self.peers();
@@ -220,6 +236,7 @@ impl Router {
         purpose: Purpose,
     ) -> BoxFuture<'a, Result<Connection, NetError>> {
         let Route::Via(relay) = route else { return self.net.connect(to.id, &to.peer, purpose).boxed() };
+
         let detour = async move {
             let request = Relay { to: to.id, purpose: purpose_to_wire(purpose).into(), hops: 0 };
             self.net.open_tunnel(self.ask_to_relay(relay, request).await?, TunnelEnd::Caller(to.id)).await
@@ -238,7 +255,7 @@ impl Router {
         Ok(carrier)
     }
 
-    /// The members that should be able to relay connections to this one. They begin at another one for each pair of nodes.
+    /// The members that should be able to relay connections to `to`. The list begins at another member for each pair of nodes.
     fn relays_to(&self, to: NodeId) -> Vec<NodeId> {
         let now = self.now();
         let peers = self.peers();
@@ -267,26 +284,23 @@ impl Router {
     fn pong(&self, ping: &Ping) -> Pong {
         let now = self.now();
         let peers = self.peers();
-        let list = |is_listed: &dyn Fn(&RouteState) -> bool| {
-            peers.iter().filter(|(_, peer)| is_listed(&peer.state)).flat_map(|(node, _)| node.to_le_bytes()).collect()
-        };
         Pong {
             node: self.me,
             padding: padding(!ping.padding.is_empty()),
-            unreached: list(&|state| !state.answers(now)),
-            detoured: list(&|state| state.answers(now) && !state.is_direct(now)),
+            unreached: encode_ids(&peers, |state| !state.answers(now)),
+            detoured: encode_ids(&peers, |state| state.answers(now) && !state.is_direct(now)),
         }
     }
 
     /// Passes on the tunnel of a caller, until either side ends it, or this node's own route to the callee changes.
-    pub(crate) async fn relay(&self, caller: Connection, request: Relay) -> Result<(), String> {
+    pub(crate) async fn relay(&self, caller: Connection, request: Relay) -> Result<(), TunnelError> {
         let Relay { to, hops, .. } = request;
         let known = self
             .peers()
             .get(&to)
             .map(|peer| (peer.address.peer.clone(), peer.state.route(), peer.connections.end.clone()));
-        let (address, route, end) = known.ok_or_else(|| format!("node {to} is not another member of the cluster"))?;
-        let _relayed = self.relayed.take(1).map_err(|used| format!("this node relays {used} connections already"))?;
+        let (address, route, end) = known.ok_or(TunnelError::UnknownCallee(to))?;
+        let _relayed = self.relayed.take(1).map_err(TunnelError::Busy)?;
 
         // The caller notices a failure, and tries another route.
         let relaying = async {
@@ -307,11 +321,11 @@ impl Router {
     }
 
     /// Accepts the tunnel in a connection, whose first bytes have been received.
-    pub(crate) async fn accept_tunnel(&self, carrier: Connection, first: Bytes) -> Result<Connection, String> {
+    pub(crate) async fn accept_tunnel(&self, carrier: Connection, first: Bytes) -> Result<Connection, TunnelError> {
         let incoming = stream::iter([Ok(tunnel_packet(first))]).chain(carrier.incoming).boxed();
         let opening = self.net.open_tunnel(Connection { incoming, ..carrier }, TunnelEnd::Callee);
-        let opened = world::timeout(ATTEMPT_TIMEOUT, opening).await.map_err(|_| "its tunnel has no handshake")?;
-        opened.map_err(|error| format!("its tunnel is {error}"))
+        let opened = world::timeout(ATTEMPT_TIMEOUT, opening).await.map_err(|_| TunnelError::NoHandshake)?;
+        opened.map_err(TunnelError::Failed)
     }
 }
 
@@ -339,6 +353,15 @@ fn until(
         Poll::Ready(Some(Err(NetError::Lost("the route to the peer has changed".into()))))
     });
     packets.boxed()
+}
+
+/// The ids of the peers for which `is_listed` holds, as a list in a pong.
+fn encode_ids(peers: &BTreeMap<NodeId, Peer>, is_listed: impl Fn(&RouteState) -> bool) -> Bytes {
+    peers.iter().filter(|(_, peer)| is_listed(&peer.state)).flat_map(|(node, _)| node.to_le_bytes()).collect()
+}
+
+fn decode_ids(list: &[u8]) -> Vec<NodeId> {
+    list.as_chunks().0.iter().take(MAX_MEMBERS).map(|id| NodeId::from_le_bytes(*id)).collect()
 }
 
 fn padding(is_large: bool) -> Bytes {
@@ -375,7 +398,7 @@ struct Answer {
     round_trip: Duration,
     /// The members that its sender does not reach.
     unreached: Vec<NodeId>,
-    /// Those that it reaches only through other nodes.
+    /// The members that its sender reaches only through other nodes.
     detoured: Vec<NodeId>,
 }
 
@@ -402,10 +425,13 @@ impl Probe {
     async fn answer(&mut self, from: NodeId) -> Option<Answer> {
         let Body::Pong(pong) = first_message(self.connection.incoming.next().await).ok()? else { return None };
         let round_trip = self.pings.pop_front()?.elapsed();
-        let ids =
-            |list: &[u8]| list.as_chunks().0.iter().take(MAX_MEMBERS).map(|id| NodeId::from_le_bytes(*id)).collect();
+
         let is_expected = pong.node == from && self.connection.peer.is_none_or(|proven| proven == from);
-        is_expected.then(|| Answer { round_trip, unreached: ids(&pong.unreached), detoured: ids(&pong.detoured) })
+        is_expected.then(|| Answer {
+            round_trip,
+            unreached: decode_ids(&pong.unreached),
+            detoured: decode_ids(&pong.detoured),
+        })
     }
 }
 
@@ -416,7 +442,7 @@ type Attempt = BoxFuture<'static, Option<(Probe, Answer)>>;
 struct Watcher {
     router: Arc<Router>,
     to: NodeAddress,
-    /// On the current route.
+    /// The connection for pings on the current route.
     probe: Option<Probe>,
     attempts: BTreeMap<Route, Attempt>,
 }
@@ -451,13 +477,14 @@ impl Watcher {
         self.with_peer(|peer, now| peer.state.search(now)).unwrap_or(Search::None)
     }
 
-    /// Tries the direct route and more detours, if they are needed. Earlier attempts go on: one on a broken link takes seconds to fail.
+    /// Tries the direct route and more detours, if they are needed. Earlier attempts go on: on a broken link they take seconds to fail.
     fn start_attempts(&mut self) {
         let relays = match self.search() {
             Search::None => return,
             Search::Direct => Vec::new(),
             Search::All => self.router.relays_to(self.to.id),
         };
+
         let untried = relays.into_iter().map(Route::Via).filter(|route| !self.attempts.contains_key(route));
         for route in Vec::from_iter([Route::Direct].into_iter().chain(untried.take(DETOURS_AT_ONCE))) {
             if !self.attempts.contains_key(&route) {
@@ -471,14 +498,17 @@ impl Watcher {
         let to = self.to.clone();
         let is_preferred = self.with_peer(|peer, _| peer.state.prefers(route)).unwrap_or(false);
         let is_return = self.search() == Search::Direct;
+
         let attempt = async move {
             if !is_preferred {
                 world::sleep(HEAD_START).await;
             }
+
             let connection = router.dial(&to, route, Purpose::Consensus).await.ok()?;
             let mut probe = Probe { connection, pings: VecDeque::new(), sent: 0 };
             probe.ping();
             let answer = probe.answer(to.id).await?;
+
             if is_return {
                 probe.pass_probation(to.id, answer.round_trip).await?;
             }

@@ -204,7 +204,7 @@ impl AppendStream {
         self.session.outbox.send(Body::Append(append))
     }
 
-    /// Ready when the connection has room for an append. If the connection is lost, [`AppendStream::poll_ack`] tells.
+    /// Ready when the connection has room for an append. [`AppendStream::poll_ack`] reports a lost connection.
     pub(crate) fn poll_room(&self, cx: &mut std::task::Context<'_>) -> std::task::Poll<()> {
         self.session.outbox.poll_room(cx)
     }

@@ -22,6 +22,7 @@ async fn admit(serving: &ServerContext, request: JoinRequest) -> Result<Joined, 
     let newcomer = check(&serving.directory, request)?;
     let starting = || refused(Refusal::Unavailable, "the member that was asked is starting".into());
     let controller = serving.controller.get().ok_or_else(starting)?;
+
     let _turn = serving.admission_lock.lock().await;
     let address = newcomer.peer.clone();
     let joined = controller.admit(newcomer).await?;
@@ -36,6 +37,7 @@ fn check(directory: &PeerDirectory, request: JoinRequest) -> Result<NodeRegister
     if cluster_id[..] != directory.cluster().0 {
         return Err(refused(Refusal::WrongCluster, "the member that was asked belongs to another cluster".into()));
     }
+
     let node = node.filter(|node| node.incarnation.len() == 16);
     node.ok_or_else(|| refused(Refusal::NotAdmitted, "the request has no incarnation of 16 bytes".into()))
 }

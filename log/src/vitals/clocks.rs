@@ -11,8 +11,8 @@
 //!   14:00                                      unknown         unknown
 //! ```
 //!
-//! A reading tells what a clock has shown, and it may have been corrected since. So for the bounds a clock counts with all that it has
-//! shown for some seconds. Otherwise two clocks that are wrong one after the other would seem to be a majority.
+//! A reading tells what a clock has shown, and the clock may have been corrected since. So the bounds use all readings of a clock
+//! from the last seconds. Otherwise two clocks that are wrong one after the other would seem to be a majority.
 //!
 //! In a virtual machine that is paused, the monotonic clock stands still, too. Afterwards old readings seem recent, and confirm a time
 //! that is long past. The only sign is that the next reading of a peer has jumped ahead. So after such a jump all earlier readings are
@@ -84,10 +84,10 @@ pub(crate) struct Clocks {
     last_jump: Option<Jump>,
 }
 
-/// A peer's clock got ahead of the agreed time. It has jumped, or this node's machine was paused.
+/// A peer's clock got ahead of the agreed time. That clock has jumped, or this node's machine was paused.
 #[derive(Debug)]
 struct Jump {
-    /// This node's monotonic clock when that showed.
+    /// This node's monotonic clock when the jump was noticed.
     at: Duration,
     in_doubt: RangeInclusive<Timestamp>,
 }
@@ -125,18 +125,26 @@ impl History {
     }
 }
 
-/// The highest value that a majority of the clocks has reached, and the lowest that a majority has not passed. Takes the lowest and the
-/// highest value of each clock. `None`: they are no majority.
-fn bounds(clocks: impl Iterator<Item = (i64, i64)>, majority: usize) -> Option<(i64, i64)> {
-    let (mut lowest, mut highest): (Vec<i64>, Vec<i64>) = clocks.unzip();
-    lowest.sort_unstable();
-    highest.sort_unstable();
-    Some((lowest[lowest.len().checked_sub(majority)?], highest[majority - 1]))
+/// A range of clock distances ([`Reading::distance`]), both ends included.
+#[derive(Clone, Copy)]
+struct Span {
+    earliest: i64,
+    latest: i64,
 }
 
-/// The lowest and the highest of some distances.
-fn extremes(distances: impl Iterator<Item = i64>) -> (i64, i64) {
-    distances.fold((i64::MAX, i64::MIN), |(lowest, highest), next| (lowest.min(next), highest.max(next)))
+/// From the highest distance that a majority of the clocks has reached, to the lowest that a majority has not passed. Takes the
+/// span of each clock. `None`: the clocks are no majority.
+fn bounds(clocks: impl Iterator<Item = Span>, majority: usize) -> Option<Span> {
+    let (mut lowest, mut highest): (Vec<i64>, Vec<i64>) = clocks.map(|span| (span.earliest, span.latest)).unzip();
+    lowest.sort_unstable();
+    highest.sort_unstable();
+    Some(Span { earliest: lowest[lowest.len().checked_sub(majority)?], latest: highest[majority - 1] })
+}
+
+/// The span from the lowest to the highest of some distances.
+fn extremes(distances: impl Iterator<Item = i64>) -> Span {
+    let empty = Span { earliest: i64::MAX, latest: i64::MIN };
+    distances.fold(empty, |span, next| Span { earliest: span.earliest.min(next), latest: span.latest.max(next) })
 }
 
 fn distance(wall: Timestamp, at: Duration) -> i64 {
@@ -164,6 +172,7 @@ impl Clocks {
                 self.last_jump = Some(Jump { at, in_doubt: from..=to });
             }
         }
+
         history.record(wall, at);
     }
 
@@ -181,8 +190,10 @@ impl Clocks {
         if peers.len() < 2 {
             return None;
         }
+
         peers.sort_unstable();
-        let (low, high) = (peers[(peers.len() - 1) / 2], peers[peers.len() / 2]);
+        let low = peers[(peers.len() - 1) / 2];
+        let high = peers[peers.len() / 2];
         let own = distance(wall, now);
         Some(own.saturating_sub(own.clamp(low, high)))
     }
@@ -195,9 +206,9 @@ impl Clocks {
 
         // A node that has just joined may be heard before it is known.
         let majority = clocks.len().max(self.peers + 1) / 2 + 1;
-        let present = bounds(clocks.iter().map(|clock| (*clock, *clock)), majority);
-        let agreed = present.filter(|(earliest, latest)| earliest.abs_diff(*latest) <= MAX_DIFFERENCE);
-        let agreed = agreed.map(|(_, latest)| latest);
+        let present = bounds(clocks.iter().map(|clock| Span { earliest: *clock, latest: *clock }), majority);
+        let agreed = present.filter(|span| span.earliest.abs_diff(span.latest) <= MAX_DIFFERENCE);
+        let agreed = agreed.map(|span| span.latest);
         self.agreed = agreed.or(self.agreed);
 
         // If no majority has ever agreed, the slowest clock counts: a late timer does less harm than an early one.
@@ -215,8 +226,8 @@ impl Clocks {
         let time = |distance: i64| Timestamp(wall.0.saturating_add_signed(distance.saturating_sub(own)));
         ClusterTime {
             estimate: time(estimate),
-            earliest: bounds.map(|(earliest, _)| time(earliest)),
-            latest: bounds.map(|(_, latest)| time(latest.max(own))),
+            earliest: bounds.map(|span| time(span.earliest)),
+            latest: bounds.map(|span| time(span.latest.max(own))),
             is_disputed,
             is_own_clock_wrong: is_disputed || is_far && self.agreed.is_some(),
         }

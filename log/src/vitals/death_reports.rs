@@ -1,4 +1,4 @@
-//! Decides which processes of other nodes are dead, from the reports of all nodes. Pure functions; [`super::failover`]
+//! Decides which processes of other nodes are dead, from the reports of all nodes. Pure functions; `health::failover`
 //! acts on them.
 //!
 //! When a process dies, its operating system resets its connections and refuses new ones. A node that sees both
@@ -40,7 +40,7 @@ struct ProcessRecord {
     last_suspected: Option<Duration>,
     /// How often this process was suspected and answered again.
     false_suspicions: u32,
-    /// It is not suspected before this time.
+    /// The process is not suspected before this time.
     trusted_until: Duration,
 }
 
@@ -56,14 +56,22 @@ pub(crate) struct DeathReport {
 /// The nodes that report a process dead, each with its last log id in one partition if it sent that.
 pub(crate) type Witnesses = BTreeMap<NodeId, Option<LogId>>;
 
+/// The death of a process, as a majority of a partition's voters reports it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ConfirmedDeath {
+    /// Run id of the dead process.
+    pub run: u64,
+    pub witnesses: Witnesses,
+}
+
 /// The result of a refused connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Suspicion {
     /// The process is suspected from now on.
     New,
-    /// It was suspected already, or another process has replaced it.
+    /// The process was suspected already, or another process has replaced it.
     Known,
-    /// It was falsely suspected, or suspected too recently, and is trusted for now.
+    /// The process was falsely suspected, or suspected too recently, and is trusted for now.
     TooOften,
 }
 
@@ -79,6 +87,7 @@ impl DeathReports {
         };
         let known = self.known.entry(node).or_insert(fresh);
         let was_suspected = known.suspected;
+
         if known.run != run {
             *known = ProcessRecord { last_suspected: known.last_suspected, ..fresh };
             // A new process has not sent a report yet.
@@ -107,6 +116,7 @@ impl DeathReports {
         if now < known.trusted_until || known.last_suspected.is_some_and(|last| now < last + SUSPICION_INTERVAL) {
             return Suspicion::TooOften;
         }
+
         known.suspected = true;
         known.last_suspected = Some(now);
         Suspicion::New
@@ -135,16 +145,18 @@ impl DeathReports {
         me: NodeId,
         voters: &VoterSets,
         partition: PartitionId,
-    ) -> Option<(u64, Witnesses)> {
+    ) -> Option<ConfirmedDeath> {
         let run = self.known.get(&node).filter(|known| known.suspected)?.run;
+
         let agrees = |(_, report): &(&NodeId, &DeathReport)| report.processes.get(&node) == Some(&run);
         let others = self.reports.iter().filter(agrees).filter(|(reporter, _)| voters.contains(**reporter));
         let mut witnesses: Witnesses =
             others.map(|(reporter, report)| (*reporter, report.logs.get(&partition).copied().flatten())).collect();
         witnesses.remove(&node);
         witnesses.insert(me, None);
+
         let is_majority = voters.contains(me) && voters.has_majority(|node| witnesses.contains_key(&node));
-        is_majority.then_some((run, witnesses))
+        is_majority.then_some(ConfirmedDeath { run, witnesses })
     }
 }
 
@@ -289,7 +301,7 @@ mod tests {
         let last = Some(LogId { term: 2, index: 9 });
         reports.record_report(2, DeathReport { logs: BTreeMap::from([(PARTITION, last)]), ..report(3, OLD) });
         let witnesses = reports.witnesses(3, 1, &VoterSets::new([vec![1, 2, 3]]), PARTITION);
-        assert_eq!(witnesses, Some((OLD, BTreeMap::from([(1, None), (2, last)]))));
+        assert_eq!(witnesses, Some(ConfirmedDeath { run: OLD, witnesses: BTreeMap::from([(1, None), (2, last)]) }));
         assert!(!reports.is_back(3, OLD) && !reports.is_back(3, NEW));
         reports.record_answer(3, OLD, at(6));
         assert!(reports.is_back(3, OLD));

@@ -1,4 +1,4 @@
-//! The decisions of [`super::watch`] as pure functions.
+//! The decisions of `health::watch` as pure functions.
 use crate::{id::NodeId, vitals::VoterSets, wal::Space};
 use std::time::Duration;
 
@@ -83,10 +83,10 @@ pub(crate) struct Fitness {
 /// fit, or if no other voter is healthy.
 pub(crate) fn successor(me: Fitness, voters: &VoterSets, others: &[Replica]) -> Option<NodeId> {
     let is_stuck = (me.stuck || me.stalled) && others_suffice(voters, others);
-    let reason = me.space != Space::Plenty || me.clock_wrong || is_stuck;
-    let well = others.iter().filter(|other| reason && other.can_lead());
+    let is_unfit = me.space != Space::Plenty || me.clock_wrong || is_stuck;
+    let healthy = others.iter().filter(|other| is_unfit && other.can_lead());
     // Among equals the lowest id, so that repeated calls give the same node.
-    well.max_by_key(|other| (other.matched, std::cmp::Reverse(other.node))).map(|other| other.node)
+    healthy.max_by_key(|other| (other.matched, std::cmp::Reverse(other.node))).map(|other| other.node)
 }
 
 /// Whether a node may ask for votes. An unhealthy node may not while another replica is healthy, unless it `is_needed`:
@@ -101,7 +101,7 @@ pub(crate) fn may_campaign(me: Condition, voters: &VoterSets, others: &[Replica]
 /// If every majority that can be reached has a disk that is low or full, the first of these nodes. The leader, which is
 /// not in `others`, has room.
 ///
-/// A low disk still takes entries. So those in flight are committed, and a trim does not wait behind them.
+/// A low disk still takes entries. So the entries in flight are committed, and a trim does not wait behind them.
 pub(crate) fn low_majority(voters: &VoterSets, others: &[Replica]) -> Option<NodeId> {
     let is_low = |other: &Replica| other.condition.space != Space::Plenty;
     let first = others.iter().find(|other| other.connected && is_low(other))?.node;

@@ -15,12 +15,20 @@ const MAX_PARTITIONS: usize = 8192;
 /// The partitions that one node leads, with their terms.
 pub(crate) type Leaderships = BTreeMap<PartitionId, Term>;
 
+/// A node's claim to lead a partition. Claims are ordered by term.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LeaderClaim {
+    pub term: Term,
+    pub leader: NodeId,
+}
+
+/// The leaderships of this node and of its peers.
 #[derive(Default)]
 pub(crate) struct Leaders(Mutex<Lists>);
 
 #[derive(Default)]
 struct Lists {
-    /// Encoded for the wire.
+    /// `own`, encoded for the wire.
     encoded: Bytes,
     own: Leaderships,
     peers: BTreeMap<NodeId, Leaderships>,
@@ -37,7 +45,7 @@ impl Leaders {
         lists.own.clone_from(led);
     }
 
-    /// Calls `send` with this node's list, which cannot change meanwhile. So an older one never follows a newer one.
+    /// Calls `send` with this node's list, which cannot change meanwhile. So an older list is never sent after a newer one.
     pub(crate) fn send_own(&self, send: impl FnOnce(Bytes)) {
         let lists = self.lock();
         send(lists.encoded.clone());
@@ -58,8 +66,12 @@ impl Leaders {
         claimed.any(|(id, term)| all().any(|led| led.get(id).is_some_and(|other| other > term)))
     }
 
-    /// The peer that claims a partition with the highest term.
-    pub(crate) fn find(&self, id: PartitionId) -> Option<(Term, NodeId)> {
-        self.lock().peers.iter().filter_map(|(peer, led)| Some((*led.get(&id)?, *peer))).max()
+    /// Of the peers' claims to a partition, the one with the highest term.
+    pub(crate) fn find(&self, id: PartitionId) -> Option<LeaderClaim> {
+        self.lock()
+            .peers
+            .iter()
+            .filter_map(|(peer, led)| Some(LeaderClaim { term: *led.get(&id)?, leader: *peer }))
+            .max()
     }
 }

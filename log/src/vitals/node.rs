@@ -24,8 +24,8 @@ use std::{
     time::Duration,
 };
 
-/// How long the writes of a node count as overdue after one was, or after its entries reached no majority. A slow disk
-/// has fast moments; if the node reported each of them, it would gain and lose leadership at random.
+/// How long the writes of a node count as overdue after a late write, or after its entries reached no majority. A slow
+/// disk has fast moments; if the node reported each of them, it would gain and lose leadership at random.
 const OVERDUE_FOR: Duration = Duration::from_secs(5);
 
 /// The state of this node's disk and clock, and what the peers reported of theirs.
@@ -62,22 +62,19 @@ impl Vitals {
     ) -> Self {
         let peers: Vec<NodeId> = others.collect();
         let others = peers.iter().map(|node| (*node, PeerState::default())).collect();
-        let any_low = AtomicBool::new(false);
-        let leaving = AtomicBool::new(false);
-        let overdue = Mutex::default();
         let mut clocks = Clocks::default();
         clocks.set_peers(&peers);
-        let began = Instant::now();
+
         Vitals {
             wal,
             timeouts,
             others: Mutex::new(others),
-            any_low,
-            leaving,
-            overdue,
+            any_low: AtomicBool::new(false),
+            leaving: AtomicBool::new(false),
+            overdue: Mutex::default(),
             clock,
             clocks: Mutex::new(clocks),
-            began,
+            began: Instant::now(),
             telemetry,
             leaders: Leaders::default(),
         }
@@ -85,6 +82,10 @@ impl Vitals {
 
     fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerState>> {
         self.others.lock().expect("bookkeeping does not panic")
+    }
+
+    fn clocks(&self) -> MutexGuard<'_, Clocks> {
+        self.clocks.lock().expect("bookkeeping does not panic")
     }
 
     pub(crate) fn timeouts(&self) -> DiskTimeouts {
@@ -130,9 +131,10 @@ impl Vitals {
     /// The condition that this node reports to its peers.
     pub(crate) fn own_condition(&self) -> Condition {
         let mut overdue = self.overdue.lock().expect("bookkeeping does not panic");
-        if self.disk_busy_for().is_some_and(|waited| waited > self.timeouts.overdue) {
+        if self.is_disk_overdue() {
             *overdue = Some(Instant::now());
         }
+
         let writes_overdue = overdue.is_some_and(|seen| seen.elapsed() < OVERDUE_FOR);
         let leaving = self.leaving.load(Ordering::Relaxed);
         let clock_wrong = !self.trusts_clock();
@@ -152,7 +154,7 @@ impl Vitals {
 
     /// How far this node's clock is ahead of the median of its peers' clocks, in microseconds; see [`Clocks::ahead`].
     pub(crate) fn clock_ahead(&self) -> Option<i64> {
-        self.clocks.lock().expect("bookkeeping does not panic").ahead(self.clock.now(), self.began.elapsed())
+        self.clocks().ahead(self.clock.now(), self.began.elapsed())
     }
 
     /// Whether this node's clock is not known to be wrong.
@@ -162,17 +164,17 @@ impl Vitals {
 
     /// The time according to the clocks of the cluster.
     pub(crate) fn time(&self) -> ClusterTime {
-        self.clocks.lock().expect("bookkeeping does not panic").time(self.clock.now(), self.began.elapsed())
+        self.clocks().time(self.clock.now(), self.began.elapsed())
     }
 
     /// See [`Clocks::times_in_doubt`].
     pub(crate) fn times_in_doubt(&self) -> Option<RangeInclusive<Timestamp>> {
-        self.clocks.lock().expect("bookkeeping does not panic").times_in_doubt(self.began.elapsed())
+        self.clocks().times_in_doubt(self.began.elapsed())
     }
 
     /// Records the clock reading of a peer.
     pub(crate) fn record_clock(&self, peer: NodeId, wall: Timestamp) {
-        self.clocks.lock().expect("bookkeeping does not panic").record(peer, wall, self.began.elapsed());
+        self.clocks().record(peer, wall, self.began.elapsed());
     }
 
     /// Marks this node as stopping, so that no peer transfers leadership to it. `false`: it was marked before.
@@ -208,6 +210,7 @@ impl Vitals {
         if waited.is_none_or(|waited| waited <= self.timeouts.overdue) {
             return false;
         }
+
         let voters = voters.get();
         must_be_silent(waited, self.timeouts.overdue, &voters, &self.replicas(|node| voters.contains(node)))
     }
@@ -227,13 +230,14 @@ impl Vitals {
         if !self.any_low.load(Ordering::Relaxed) {
             return None;
         }
+
         let voters = voters.get();
         low_majority(&voters, &self.replicas(|node| voters.contains(node)))
     }
 
     /// Sets the other nodes of the cluster, and forgets those that have left.
     pub(crate) fn set_peers(&self, peers: &[NodeId]) {
-        self.clocks.lock().expect("bookkeeping does not panic").set_peers(peers);
+        self.clocks().set_peers(peers);
 
         let mut others = self.others();
         others.retain(|node, _| peers.contains(node));

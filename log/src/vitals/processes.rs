@@ -1,5 +1,5 @@
 //! Shared access to what is known about the processes of other nodes. See [`super::death_reports`].
-use super::death_reports::{DeathReport, DeathReports, Suspicion, Witnesses};
+use super::death_reports::{ConfirmedDeath, DeathReport, DeathReports, Suspicion};
 use crate::{
     id::{LogId, NodeId, PartitionId},
     vitals::VoterSets,
@@ -85,6 +85,7 @@ impl Processes {
             (PartitionId(log.partition), last)
         });
         let report = DeathReport { processes: processes.collect(), logs: logs.collect() };
+
         if !report.processes.is_empty() {
             tracing::warn!(peer, gone = ?report.processes.keys(), "a peer reports dead processes");
         }
@@ -99,24 +100,21 @@ impl Processes {
 
     /// Updates this node's report. Returns it if it has changed.
     pub(crate) fn update_report(&self, logs: impl Fn(NodeId) -> Vec<pb::LastLog>) -> Option<ProcessesGone> {
-        let own = self.reports().suspects();
+        let suspects = self.reports().suspects();
         let mut report = self.own_report.lock().expect("bookkeeping does not panic");
-        if report.processes.iter().map(|process| (process.node, process.run)).eq(own.iter().map(|(n, r)| (*n, *r))) {
+        let reported = report.processes.iter().map(|process| (process.node, process.run));
+        if reported.eq(suspects.iter().map(|(node, run)| (*node, *run))) {
             return None;
         }
-        let processes = own.iter().map(|(node, run)| pb::ProcessGone { node: *node, run: *run }).collect();
-        let logs = own.keys().flat_map(|node| logs(*node)).take(MAX_ELEMENTS).collect();
+
+        let processes = suspects.iter().map(|(node, run)| pb::ProcessGone { node: *node, run: *run }).collect();
+        let logs = suspects.keys().flat_map(|node| logs(*node)).take(MAX_ELEMENTS).collect();
         *report = ProcessesGone { processes, logs };
         Some(report.clone())
     }
 
     /// See [`DeathReports::witnesses`].
-    pub(crate) fn witnesses(
-        &self,
-        node: NodeId,
-        voters: &VoterSets,
-        partition: PartitionId,
-    ) -> Option<(u64, Witnesses)> {
+    pub(crate) fn witnesses(&self, node: NodeId, voters: &VoterSets, partition: PartitionId) -> Option<ConfirmedDeath> {
         self.reports().witnesses(node, self.me, voters, partition)
     }
 

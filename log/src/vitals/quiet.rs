@@ -29,7 +29,7 @@ pub(crate) struct QuietGroups<T>(Mutex<Vec<Replica<T>>>);
 #[derive(Debug)]
 struct Replica<T> {
     id: PartitionId,
-    /// When it was last needed. `None`: it is quiet.
+    /// When the replica was last needed. `None`: it is quiet.
     used_at: Option<T>,
     /// Stays after the replica has woken, until openraft's own heartbeats have replaced it.
     contact: Option<Contact<T>>,
@@ -169,7 +169,7 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
         groups
     }
 
-    /// Records the answer of a follower to a heartbeat with these groups. Those that it has refused wake.
+    /// Records the answer of a follower to a heartbeat with these groups. The groups that it has refused wake up.
     pub(crate) fn record_answer(&self, follower: NodeId, groups: &[QuietGroup], refused: &[QuietGroup], sent: T) {
         let mut replicas = self.lock();
         let mut rest = replicas.iter_mut().peekable();
@@ -188,7 +188,7 @@ fn find<T>(replicas: &mut [Replica<T>], id: PartitionId) -> Option<&mut Replica<
     replicas.binary_search_by_key(&id, |replica| replica.id).ok().map(|at| &mut replicas[at])
 }
 
-/// Finds a replica, and passes all before it.
+/// Finds a replica in a sorted list, and skips all replicas before it.
 fn seek<'a, T>(rest: &mut Peekable<IterMut<'a, Replica<T>>>, id: PartitionId) -> Option<&'a mut Replica<T>> {
     while rest.next_if(|replica| replica.id < id).is_some() {}
     rest.next_if(|replica| replica.id == id)

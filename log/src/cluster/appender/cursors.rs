@@ -3,13 +3,13 @@
 //! An attempt that was given up may still arrive, after later calls. So a commit or a deletion is sent with a stamp, which the
 //! log remembers. That needs an entry. A change that may need none is first sent as a probe, which is as harmless as a read.
 //!
-//! The caller may give up, too, and go on at another node. So a change names the offsets that it may replace: from that of the cursor
-//! when the call began, up to its own.
+//! The caller may give up, too, and go on at another node. So a change names the offsets that it may replace: from the offset
+//! that the cursor had when the call began, up to the offset that the change commits.
 //!
 //! **Invariant**: a call takes effect at most once, and never after it has returned a success.
 //! **Invariant**: a call whose first answer takes more than [`LOOKUP_TIME`] neither moves a cursor back nor deletes it.
 use super::{
-    Appender, LOOKUP_TIME,
+    Appender, LOOKUP_TIME, NamedPartition, TimeLimit,
     outcome::{self, ForwardedAppend},
 };
 use crate::{
@@ -34,7 +34,7 @@ use prost::Message as _;
 
 /// The answer to a call that was not refused.
 enum Answer {
-    /// The cursors that it has read or committed.
+    /// The cursors that the call has read or committed.
     Done(Vec<pb::Cursor>),
     /// The change was not applied. The cursor has this offset.
     NotApplied(Offset),
@@ -57,17 +57,13 @@ impl Appender {
     /// Makes a call at the leader of a partition. A replica on this node answers reads itself.
     pub(crate) async fn call_cursors(
         &self,
-        (topic, id): (&str, PartitionId),
+        partition: NamedPartition<'_>,
         replicas: &[NodeId],
         call: &pb::CursorCall,
         start: CallStart,
     ) -> Result<Vec<pb::Cursor>, LogError> {
-        let (began, timeout) = (Instant::now(), self.host.timing.append_timeout);
-        let send = async |call: pb::CursorCall| {
-            let attempt = |node| self.call_cursors_at(node, (topic, id), &call);
-            self.at_leader((topic, id), replicas, (began, timeout), attempt).await
-        };
-        let here = self.hosted.partition(id).filter(|_| replicas.contains(&self.host.node));
+        let limit = TimeLimit { began: Instant::now(), timeout: self.host.timing.append_timeout };
+        let here = self.hosted.partition(partition.id).filter(|_| replicas.contains(&self.host.node));
         let change = change_of(call)?;
         if let (Some(here), None) = (&here, &change) {
             return here.read_cursors(call).await;
@@ -77,20 +73,15 @@ impl Appender {
         let mut seen = start.offset;
         let is_recent = || start.at.elapsed() <= LOOKUP_TIME;
 
-        let partition = || format!("{topic}/{}", id.partition());
-        let late = |what: String| {
-            LogError::Unavailable(format!("cursor {:?} of {} {what} while this request waited", call.name, partition()))
-        };
-
         // Without a stamp, the call is a read or a probe. A step back always begins with one, to see that the leader answers in time: a
         // later commit of the present offset would leave no trace.
         let goes_back = |offset| own < offset || matches!(call.action, Some(Action::Delete(_)));
         if goes_back(seen) || !here.zip(change).is_some_and(|(here, change)| here.expects_effect(&change)) {
-            match send(call.clone()).await {
+            match self.call_cursors_at_leader(partition, replicas, limit, call).await {
                 Ok(Answer::Done(cursors)) => return Ok(cursors),
                 Ok(Answer::NotApplied(offset)) if is_recent() => seen = offset,
                 Ok(Answer::NotApplied(offset)) if goes_back(offset) => {
-                    return Err(late(format!("may have been set to {offset}")));
+                    return Err(changed_meanwhile(call, partition, &format!("may have been set to {offset}")));
                 }
                 Ok(Answer::NotApplied(_)) => {}
                 Err(LogError::UnknownOutcome(why)) => return Err(LogError::Unavailable(why)),
@@ -99,38 +90,58 @@ impl Appender {
         }
 
         loop {
-            let leased = self.lease((topic, id), timeout).await?;
-            let (producer, epoch) = (leased.stamp.producer.0.to_vec().into(), leased.stamp.epoch);
-            let (at_least, at_most) = (seen, seen.max(own));
-            match send(pb::CursorCall { producer, epoch, at_least, at_most: Some(at_most), ..call.clone() }).await? {
+            let leased = self.lease(partition, limit.timeout).await?;
+            let producer = leased.stamp.producer.0.to_vec().into();
+            let epoch = leased.stamp.epoch;
+            let at_least = seen;
+            let at_most = seen.max(own);
+            let stamped = pb::CursorCall { producer, epoch, at_least, at_most: Some(at_most), ..call.clone() };
+
+            match self.call_cursors_at_leader(partition, replicas, limit, &stamped).await? {
                 Answer::Done(cursors) => return Ok(cursors),
                 Answer::NotApplied(offset) if (at_least..=at_most).contains(&offset) => {
-                    return Err(answer_lost(&partition()));
+                    return Err(answer_lost(&partition.to_string()));
                 }
                 Answer::NotApplied(offset) if is_recent() => seen = offset,
-                Answer::NotApplied(offset) => return Err(late(format!("was set to {offset}"))),
+                Answer::NotApplied(offset) => {
+                    return Err(changed_meanwhile(call, partition, &format!("was set to {offset}")));
+                }
             }
         }
+    }
+
+    async fn call_cursors_at_leader(
+        &self,
+        partition: NamedPartition<'_>,
+        replicas: &[NodeId],
+        limit: TimeLimit,
+        call: &pb::CursorCall,
+    ) -> Result<Answer, LogError> {
+        let attempt = |node| self.call_cursors_at(node, partition, call);
+        self.at_leader(partition, replicas, limit, attempt).await
     }
 
     async fn call_cursors_at(
         &self,
         node: NodeId,
-        (topic, id): (&str, PartitionId),
+        partition: NamedPartition<'_>,
         call: &pb::CursorCall,
     ) -> Result<Answer, LogError> {
-        if self.is_deleted(topic, id) {
+        let NamedPartition { topic, id } = partition;
+        if self.is_deleted(partition) {
             return Err(LogError::UnknownTopic(topic.into()));
         }
         if let Some(here) = self.hosted.partition(id).filter(|_| node == self.host.node) {
             return here.call_cursors(call).await;
         }
+
         let unexpected = || LogError::UnknownOutcome(format!("unexpected response from node {node}"));
-        let answer = self.request(node, (topic, id), peer_request::Body::Cursor(call.clone())).await?;
+        let answer = self.request(node, partition, peer_request::Body::Cursor(call.clone())).await?;
         let peer_response::Body::Cursor(pb::CursorAnswer { outcome: Some(outcome) }) = answer else {
             return Err(unexpected());
         };
-        let partition = format!("{topic}/{}", id.partition());
+
+        let partition = partition.to_string();
         Err(match (outcome, &call.action) {
             (Outcome::Cursors(list), _) => {
                 return Ok(Answer::Done(pb::ListCursorsResponse::decode(list).map_err(|_| unexpected())?.cursors));
@@ -162,8 +173,8 @@ impl Appender {
 }
 
 impl Partition {
-    /// At the leader: changes a cursor for a client. With a producer in the call, that takes effect once. `is_repeated`: the client has
-    /// sent an earlier attempt, so the stamp must be written even if the change has no effect now.
+    /// At the leader: changes a cursor for a client. With a producer in the call, the change takes effect once. `is_repeated`: the
+    /// client has sent an earlier attempt, so the stamp must be written even if the change has no effect now.
     #[doc(hidden)]
     pub async fn change_cursor_for_client(
         &self,
@@ -225,6 +236,11 @@ impl Partition {
         let later = self.cursors(consistency).await?.into_iter().skip_while(|(other, _)| other < name);
         Ok(later.take(read.limit.min(MAX_READ) as usize).map(|(name, cursor)| cursor.to_wire(name)).collect())
     }
+}
+
+/// The error of a call that was delayed, and could undo a later change. `change` says what happened to the cursor.
+fn changed_meanwhile(call: &pb::CursorCall, partition: NamedPartition<'_>, change: &str) -> LogError {
+    LogError::Unavailable(format!("cursor {:?} of {partition} {change} while this request waited", call.name))
 }
 
 fn answer_lost(partition: &str) -> LogError {

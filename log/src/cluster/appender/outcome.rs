@@ -30,6 +30,7 @@ pub(super) fn encode(result: Result<Ack, LogError>) -> Outcome {
         }
         Err(error) => error,
     };
+
     let micros = |time: Duration| time.as_micros() as u64;
     match error {
         LogError::NotLeader { leader, .. } => Outcome::NotLeader(leader.unwrap_or(0)),

@@ -55,6 +55,7 @@ impl TopicPlan {
         let created = state.created?;
         let name = created.name.clone();
         let mut topic = TopicPlan { alterations: state.alterations, ..TopicPlan::new(state.id, created) };
+
         for (partition, state) in topic.partitions.iter_mut().zip(state.partitions) {
             partition.restore(state);
         }
@@ -72,6 +73,7 @@ impl TopicPlan {
             retention: (self.retention != Retention::ALL).then(|| self.retention.into()),
             partitions: founders.collect(),
         };
+
         let partitions = self.partitions.iter().map(PartitionPlan::state).collect();
         pb::TopicState { id: self.id, created: Some(created), partitions, alterations: self.alterations }
     }
@@ -84,14 +86,14 @@ pub(crate) struct PartitionPlan {
     pub founders: Vec<NodeId>,
     /// The nodes with a replica, the preferred leader first. Clients use these.
     pub replicas: Vec<NodeId>,
-    /// Where the replicas should be. `None`: they are there.
+    /// Where the replicas should be. `None`: they are in place.
     pub target: Option<Vec<NodeId>>,
     /// Offset of the event that set the last target. 0: there was none.
     pub version: Offset,
     /// Every node that may have a replica: `replicas`, and all targets since these were reached. Such a node runs the
     /// partition.
     pub hosts: BTreeSet<NodeId>,
-    /// The node that went on alone, for each time that the majority was lost for good.
+    /// For each permanent loss of the majority, the node that went on alone.
     pub forced: Vec<NodeId>,
 }
 
@@ -107,8 +109,8 @@ impl PartitionPlan {
         self.target.as_deref().unwrap_or(&self.replicas)
     }
 
-    /// The term in which a node has to go on alone, if it was the last one that was told to. It is above all earlier
-    /// terms, so it fences the lost replicas, and a log tells whether it has had this change.
+    /// The term in which a node has to go on alone, if the last force named this node. The term is above all earlier
+    /// terms, so it fences the lost replicas, and the last term of a log shows whether the force was carried out.
     pub(crate) fn forced_term(&self, node: NodeId) -> Option<Term> {
         (self.forced.last() == Some(&node)).then_some(self.forced.len() as Term * TERMS_PER_FORCE)
     }
@@ -116,7 +118,8 @@ impl PartitionPlan {
     /// Sets the target. The group may already have members of the last target, so those nodes stay hosts.
     pub(super) fn set_target(&mut self, target: Vec<NodeId>, version: Offset) {
         self.hosts.extend(&target);
-        (self.target, self.version) = (Some(target), version);
+        self.target = Some(target);
+        self.version = version;
     }
 
     /// Records that the replicas have reached the target of this version. Ignored if there is a newer one.

@@ -19,6 +19,7 @@ impl From<&Map> for pb::ClusterState {
         let services = map.deployments.clone().into_iter().map(|(service, Deployment { builds, state_changes })| {
             pb::ServiceHistory { service, builds, state_changes }
         });
+
         pb::ClusterState {
             nodes: map.nodes.values().cloned().collect(),
             topics: map.topics.iter().map(|(name, topic)| topic.state(name)).collect(),
@@ -50,8 +51,10 @@ impl From<pb::ClusterState> for Map {
             next: state.next_offset,
             ..Map::default()
         };
+
         state.access.into_iter().for_each(|granted| map.access.grant(granted));
         map.access.set_restored_holders(state.restored_holders);
+
         for pb::ServiceHistory { service, builds, state_changes } in state.services {
             map.deployments.insert(service, Deployment { builds, state_changes });
         }
@@ -63,6 +66,7 @@ impl From<pb::ClusterState> for Map {
             map.removed.insert(id, Timestamp(time));
             map.removed_incarnations.insert(id, incarnation);
         }
+
         map
     }
 }

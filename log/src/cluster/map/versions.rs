@@ -9,8 +9,16 @@ use crate::id::NodeId;
 use corduroy_proto::v1::ServiceBuild;
 use std::collections::BTreeMap;
 
-/// What every cluster begins with. It must be equal in all builds, because maps depend on it.
+/// The protocol version that every cluster begins with. It must be equal in all builds, because maps depend on it.
 pub(super) const FIRST_PROTOCOL: u32 = 19;
+
+/// A build does not know the protocol version that the cluster uses.
+#[derive(Debug, thiserror::Error)]
+#[error("this cluster uses protocol version {used}, but this build knows only those up to {known}: run a newer build")]
+pub(crate) struct OutdatedBuild {
+    used: u32,
+    known: u32,
+}
 
 impl Map {
     /// The version of the entries and snapshots that nodes may write, and of the rules by which they apply entries.
@@ -24,20 +32,16 @@ impl Map {
         nodes.into_iter().map(of).min().unwrap_or(0).max(FIRST_PROTOCOL)
     }
 
-    /// A node with an older build may have registered after this was proposed, so it is limited to what all know now.
+    /// A node with an older build may have registered since the proposal, so the version is limited to what all nodes know now.
     pub(super) fn raise_protocol(&mut self, protocol: u32) {
         let known = self.common_protocol(self.nodes.keys().copied().filter(|node| self.is_active(*node)));
         self.raised_protocol = self.raised_protocol.max(protocol.min(known));
     }
 
-    /// Checks that a build that knows the versions up to this one can run in the cluster.
-    pub(crate) fn check_protocol(&self, known: u32) -> Result<(), String> {
-        match self.protocol() {
-            used if used > known => Err(format!(
-                "this cluster uses protocol version {used}, but this build knows only those up to {known}: run a newer build"
-            )),
-            _ => Ok(()),
-        }
+    /// Checks that a build that knows the versions up to `known` can run in the cluster.
+    pub(crate) fn check_protocol(&self, known: u32) -> Result<(), OutdatedBuild> {
+        let used = self.protocol();
+        if used > known { Err(OutdatedBuild { used, known }) } else { Ok(()) }
     }
 
     /// Makes the deployments of the services match the registrations.
@@ -46,6 +50,7 @@ impl Map {
         for build in self.nodes.values().filter(|node| self.is_active(node.id)).flat_map(|node| &node.builds) {
             current.entry(&build.service).or_default().push(build);
         }
+
         for (service, builds) in current {
             self.deployments.entry(service.clone()).or_default().update(&builds);
         }

@@ -33,7 +33,7 @@ pub(super) struct GroupPlan {
 pub(super) struct Follower {
     /// Index of the last entry that it is known to have. `None`: it has nothing.
     pub matched: Option<u64>,
-    /// It has answered a heartbeat lately.
+    /// The follower has answered a heartbeat lately.
     pub answers: bool,
     pub is_full: bool,
     /// Its node is connected, and fit to lead.
@@ -76,12 +76,15 @@ pub(super) fn next_step(view: &GroupView) -> Step {
     if !is_committed {
         return Step::Wait("no majority has confirmed the last change of the replicas".into());
     }
+
     if sets.len() > 1 {
         if newest.contains(&view.me) {
             return view.append(vec![newest.clone()]);
         }
         return view.successor(newest).map_or_else(no_leader, Step::HandOver);
     }
+
+    // New nodes become learners before they get a vote.
     let members: BTreeSet<NodeId> = planned.iter().chain(&view.plan.learners).copied().collect();
     if *newest == planned && *nodes == members {
         return view.plan.version.map_or(Step::Done, Step::Report);
@@ -89,6 +92,7 @@ pub(super) fn next_step(view: &GroupView) -> Step {
     if *newest == planned || !members.is_subset(nodes) {
         return view.append(vec![newest.clone()]);
     }
+
     let is_ready = |node: &NodeId| view.trouble(*node).is_none() && view.has_log(*node);
     // Only `_cluster/0` gets several new voters at a time. One that never starts must not keep the others from voting.
     if view.plan.version.is_none() && planned.difference(newest).any(is_ready) {
@@ -101,11 +105,13 @@ pub(super) fn next_step(view: &GroupView) -> Step {
     if !new().all(|node| view.has_log(node)) {
         return Step::Copy;
     }
+
     // With the next entry, the group needs a majority of the planned replicas, too.
     let ready = planned.iter().filter(|node| is_ready(node)).count();
     if 2 * ready <= planned.len() {
         return planned.iter().find_map(|node| view.trouble(*node)).map_or(Step::Copy, Step::Wait);
     }
+
     if !planned.contains(&view.me) && view.successor(&planned).is_none() {
         return no_leader();
     }
@@ -116,7 +122,7 @@ pub(super) fn next_step(view: &GroupView) -> Step {
     }
 }
 
-/// The leader has to go, but no other replica can take over.
+/// The step if the leader has to give up its vote, but no other replica can take over.
 fn no_leader() -> Step {
     Step::Wait("none of the new replicas is fit to lead: check their disks and clocks".into())
 }

@@ -105,8 +105,11 @@ fn registrations(nodes: &[(NodeId, &[&str])]) -> BTreeMap<NodeId, NodeRegistered
 #[test]
 fn topic_without_service_may_use_any_node() {
     let known = registrations(&[(1, &["receipt"])]);
-    assert_eq!(candidates(&wanted(None, None), &[1, 2, 3, 4], &known), Ok((vec![1, 2, 3, 4], 3)));
-    assert_eq!(candidates(&wanted(None, None), &[1], &known), Ok((vec![1], 1)));
+    assert_eq!(
+        candidates(&wanted(None, None), &[1, 2, 3, 4], &known),
+        Ok(Candidates { nodes: vec![1, 2, 3, 4], replicas: 3 })
+    );
+    assert_eq!(candidates(&wanted(None, None), &[1], &known), Ok(Candidates { nodes: vec![1], replicas: 1 }));
     let refusal = candidates(&wanted(Some(4), None), &[1, 2, 3], &known).unwrap_err().to_string();
     assert!(refusal.contains("4 replicas requested, the cluster has 3 nodes"), "{refusal}");
     let refusal = candidates(&wanted(Some(0), None), &[1, 2, 3], &known).unwrap_err().to_string();
@@ -123,9 +126,18 @@ fn topic_of_service_uses_nodes_that_run_the_service() {
         (5, &[]),
     ]);
     let nodes = [1, 2, 3, 4, 5];
-    assert_eq!(candidates(&wanted(None, Some("order")), &nodes, &known), Ok((vec![1, 3, 4], 3)));
-    assert_eq!(candidates(&wanted(Some(2), Some("receipt")), &nodes, &known), Ok((vec![1, 2, 3], 2)));
-    assert_eq!(candidates(&wanted(None, Some("seats")), &nodes, &known), Ok((vec![3], 1)));
+    assert_eq!(
+        candidates(&wanted(None, Some("order")), &nodes, &known),
+        Ok(Candidates { nodes: vec![1, 3, 4], replicas: 3 })
+    );
+    assert_eq!(
+        candidates(&wanted(Some(2), Some("receipt")), &nodes, &known),
+        Ok(Candidates { nodes: vec![1, 2, 3], replicas: 2 })
+    );
+    assert_eq!(
+        candidates(&wanted(None, Some("seats")), &nodes, &known),
+        Ok(Candidates { nodes: vec![3], replicas: 1 })
+    );
 }
 
 #[test]
@@ -148,7 +160,11 @@ fn unregistered_node_blocks_placement_only_when_needed() {
     let of = |replication| candidates(&wanted(replication, Some("order")), &[1, 2, 3], &known);
     assert!(matches!(of(None), Err(LogError::Unavailable(why)) if why.contains("[3]")));
     assert!(matches!(of(Some(3)), Err(LogError::Unavailable(_))));
-    assert_eq!(of(Some(2)), Ok((vec![1, 2], 2)), "two nodes are enough, with or without node 3");
+    assert_eq!(
+        of(Some(2)),
+        Ok(Candidates { nodes: vec![1, 2], replicas: 2 }),
+        "two nodes are enough, with or without node 3"
+    );
 }
 
 #[test]

@@ -57,12 +57,19 @@ fn has_vacating(map: &Map, topic: &TopicPlan, nodes: &[NodeId]) -> bool {
     nodes.iter().any(|node| map.must_vacate(topic, *node))
 }
 
-/// The moves of one replica, from a node to another, after which fewer replicas share a zone.
-fn zone_moves(map: &Map, topic: &TopicPlan, replicas: &[NodeId]) -> Vec<(NodeId, NodeId)> {
+/// The move of one replica to another node.
+#[derive(Clone, Copy)]
+struct ReplicaMove {
+    from: NodeId,
+    to: NodeId,
+}
+
+/// The moves after which fewer replicas share a zone.
+fn zone_moves(map: &Map, topic: &TopicPlan, replicas: &[NodeId]) -> Vec<ReplicaMove> {
     let crowded = replicas.iter().filter(|node| map.zone_peers(**node, replicas) > 0);
-    let moves = crowded.flat_map(|from| map.nodes.keys().map(move |to| (*from, *to)));
-    let possible = moves.filter(|(_, to)| !replicas.contains(to) && map.may_host(topic, *to));
-    possible.filter(|(from, to)| zone_change(map, replicas, *from, *to).is_lt()).collect()
+    let moves = crowded.flat_map(|from| map.nodes.keys().map(move |to| ReplicaMove { from: *from, to: *to }));
+    let possible = moves.filter(|ReplicaMove { to, .. }| !replicas.contains(to) && map.may_host(topic, *to));
+    possible.filter(|ReplicaMove { from, to }| zone_change(map, replicas, *from, *to).is_lt()).collect()
 }
 
 /// Whether fewer or more replicas share a zone after a move.
@@ -134,6 +141,7 @@ impl<'a> Layout<'a> {
             (0..).zip(&topic.partitions).map(move |(number, plan)| Partition { topic, number, plan, next: None })
         };
         let partitions: Vec<Partition<'a>> = map.topics.values().flat_map(of_topic).collect();
+
         let mut layout = Layout { map, nodes, partitions, loads: BTreeMap::new(), moving: 0 };
         for at in 0..layout.partitions.len() {
             layout.count(at, |count| *count += 1);
@@ -148,7 +156,8 @@ impl<'a> Layout<'a> {
         for at in layout.misplaced() {
             fits &= layout.plan(at, |layout, partition| layout.repair(partition));
         }
-        while fits && let Some((at, from, to)) = layout.find_uneven() {
+
+        while fits && let Some((at, ReplicaMove { from, to })) = layout.find_uneven() {
             let even = |layout: &Self, partition: &Partition<'a>| {
                 Some(layout.choose_leader(partition.topic, exchange(partition.order(), from, to)))
             };
@@ -167,6 +176,7 @@ impl<'a> Layout<'a> {
         if let Some(first) = order.first() {
             change(&mut self.loads.entry(*first).or_default().preferred);
         }
+
         if partition.is_moving() {
             change(&mut self.moving);
             for node in moved_nodes(&partition.plan.replicas, order) {
@@ -188,10 +198,11 @@ impl<'a> Layout<'a> {
         misplaced
     }
 
-    /// Plans a partition again, if `choose` returns another order. `false`: that has to wait for other moves.
+    /// Plans a partition again, if `choose` returns another order. `false`: the plan has to wait for other moves.
     fn plan(&mut self, at: usize, choose: impl FnOnce(&Self, &Partition<'a>) -> Option<Vec<NodeId>>) -> bool {
         // Choose as if the partition did not exist yet.
         self.count(at, |count| *count -= 1);
+
         let partition = &self.partitions[at];
         let next = choose(self, partition);
         let has_room = |node| self.load(node).moves < MAX_MOVES_PER_NODE;
@@ -199,6 +210,7 @@ impl<'a> Layout<'a> {
             Some(next) => self.moving < MAX_MOVES && moved_nodes(&partition.plan.replicas, next).all(has_room),
             None => true,
         };
+
         if fits {
             self.partitions[at].next = next;
         }
@@ -212,18 +224,20 @@ impl<'a> Layout<'a> {
         let Some(target) = &plan.target else {
             return if self.has_majority(replicas) { self.step(topic, replicas) } else { None };
         };
+
         // One move at a time, unless this one leads to a departing node, or is stuck while another replica departs.
         let is_lost = |node: &NodeId| self.map.must_vacate(topic, *node) || !self.nodes.connected.contains(node);
         let is_obsolete = target.iter().filter(|node| !replicas.contains(node)).any(is_lost);
         if !is_obsolete || !has_vacating(self.map, topic, target) {
             return None;
         }
-        // Back to where the replicas are, and one step from there.
+
+        // The new target is one step from the current replicas, or the replicas themselves.
         let next = self.step(topic, replicas).unwrap_or_else(|| replicas.clone());
         (next != *target).then_some(next)
     }
 
-    /// Whether the partition can have a leader that moves its replicas. Without one it would only keep others waiting.
+    /// Whether the partition can have a leader that moves its replicas. Without a leader, its move would only delay other moves.
     fn has_majority(&self, replicas: &[NodeId]) -> bool {
         2 * replicas.iter().filter(|node| self.nodes.connected.contains(node)).count() > replicas.len()
     }
@@ -235,14 +249,16 @@ impl<'a> Layout<'a> {
             let removed = self.least_useful(topic, replicas)?;
             return Some(self.choose_leader(topic, replicas.iter().copied().filter(|node| *node != removed).collect()));
         }
+
         let departing = replicas.iter().copied().filter(|node| self.map.must_vacate(topic, *node));
         let mut departing: Vec<NodeId> = departing.collect();
-        // Lost ones first.
+        // Nodes that do not answer are replaced first.
         departing.sort_by_key(|node| self.nodes.connected.contains(node));
         let replaced = departing.into_iter().find_map(|node| self.replace(topic, replicas, node));
         if replaced.is_some() {
             return replaced;
         }
+
         if replicas.len() == wanted {
             return self.spread(topic, replicas);
         }
@@ -252,9 +268,10 @@ impl<'a> Layout<'a> {
 
     /// Step 3: the replicas with one of them in another zone.
     fn spread(&self, topic: &TopicPlan, replicas: &[NodeId]) -> Option<Vec<NodeId>> {
-        let moves = zone_moves(self.map, topic, replicas).into_iter().filter(|(_, to)| self.nodes.healthy.contains(to));
-        let (from, to) =
-            moves.min_by_key(|(from, to)| (self.load(*to).replicas, Reverse(self.load(*from).replicas)))?;
+        let moves = zone_moves(self.map, topic, replicas).into_iter();
+        let possible = moves.filter(|ReplicaMove { to, .. }| self.nodes.healthy.contains(to));
+        let ReplicaMove { from, to } = possible
+            .min_by_key(|ReplicaMove { from, to }| (self.load(*to).replicas, Reverse(self.load(*from).replicas)))?;
         Some(self.choose_leader(topic, exchange(replicas, from, to)))
     }
 
@@ -273,7 +290,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// The node that has taken the address of a lost one. That one may have been replaced, too.
+    /// The node that now has the address of a lost node. The first successor may have been replaced, too.
     fn successor(&self, node: NodeId) -> Option<NodeId> {
         let next = |node: &NodeId| match self.map.departing.get(node) {
             Some(Departure::Replaced(next)) => Some(*next),
@@ -290,8 +307,8 @@ impl<'a> Layout<'a> {
         possible.min_by_key(|node| (self.map.zone_peers(*node, replicas), self.load(*node).replicas))
     }
 
-    /// The replica to remove if there are too many. A lost one first, or the others might be no majority any more; then
-    /// one that has to move; then one that shares a zone; then one of the node that has most.
+    /// The replica to remove if there are too many. First a lost replica, or the others might be no majority any more; then
+    /// a replica that has to move; then one that shares a zone; then the one on the node with the most replicas.
     fn least_useful(&self, topic: &TopicPlan, replicas: &[NodeId]) -> Option<NodeId> {
         let rank = |node: &NodeId| {
             let must_move = self.map.must_vacate(topic, *node);
@@ -317,18 +334,19 @@ impl<'a> Layout<'a> {
         replicas
     }
 
-    /// Step 4: a partition, and the nodes that should give and take a replica of it.
-    fn find_uneven(&self) -> Option<(usize, NodeId, NodeId)> {
+    /// Step 4: the index of a partition, and the move of one of its replicas.
+    fn find_uneven(&self) -> Option<(usize, ReplicaMove)> {
         let has_room = |node: &NodeId| self.load(*node).moves < MAX_MOVES_PER_NODE;
         let joined = self.map.joined.intersection(&self.nodes.healthy).copied();
         let mut takers: Vec<NodeId> = joined.filter(has_room).filter(|node| self.lacks_replicas(*node)).collect();
         takers.sort_by_key(|node| self.load(*node).replicas);
+
         takers.into_iter().find_map(|to| {
             let enough = self.load(to).replicas + 2;
             let givers = self.loads.keys().copied().filter(|node| self.load(*node).replicas >= enough);
             let mut givers: Vec<NodeId> = givers.filter(has_room).collect();
             givers.sort_by_key(|node| Reverse(self.load(*node).replicas));
-            givers.into_iter().find_map(|from| Some((self.find_movable(from, to)?, from, to)))
+            givers.into_iter().find_map(|from| Some((self.find_movable(from, to)?, ReplicaMove { from, to })))
         })
     }
 
@@ -345,8 +363,8 @@ impl<'a> Layout<'a> {
         (self.load(node).replicas + 2) * UNIT <= share
     }
 
-    /// A partition that can move from one node to another. Of the topic that is spread most unevenly over these two, so
-    /// that a new node does not get one topic alone.
+    /// A partition that can move from one node to another. It belongs to the topic that is spread most unevenly over
+    /// these two nodes, so that a new node does not get partitions of one topic only.
     fn find_movable(&self, from: NodeId, to: NodeId) -> Option<usize> {
         let mut surplus: BTreeMap<u32, isize> = BTreeMap::new();
         for partition in &self.partitions {
@@ -354,18 +372,19 @@ impl<'a> Layout<'a> {
             let has = partition.order().contains(&to);
             *surplus.entry(partition.topic.id).or_default() += isize::from(gives) - isize::from(has);
         }
-        let is_movable = |at: &usize| {
-            let partition = &self.partitions[*at];
-            let order = partition.order();
-            order.contains(&from)
-                && !order.contains(&to)
-                && !partition.is_moving()
-                && !has_vacating(self.map, partition.topic, order)
-                && self.has_majority(order)
-                && self.map.may_host(partition.topic, to)
-                && zone_change(self.map, order, from, to).is_le()
-        };
-        let movable = (0..self.partitions.len()).filter(is_movable);
+
+        let movable = (0..self.partitions.len()).filter(|at| self.is_movable(&self.partitions[*at], from, to));
         movable.max_by_key(|at| (surplus[&self.partitions[*at].topic.id], Reverse(*at)))
+    }
+
+    fn is_movable(&self, partition: &Partition<'_>, from: NodeId, to: NodeId) -> bool {
+        let order = partition.order();
+        order.contains(&from)
+            && !order.contains(&to)
+            && !partition.is_moving()
+            && !has_vacating(self.map, partition.topic, order)
+            && self.has_majority(order)
+            && self.map.may_host(partition.topic, to)
+            && zone_change(self.map, order, from, to).is_le()
     }
 }

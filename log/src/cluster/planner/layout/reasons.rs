@@ -6,7 +6,7 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// What the partitions wait for that should move, but have no plan or nobody to carry it out.
+/// The reason for each partition that should move, but has no plan, or no leader to carry out its plan.
 pub(in crate::cluster::planner) fn wait_reasons(map: &Map, nodes: &NodeStates) -> BTreeMap<PartitionId, String> {
     let layout = Layout::planned(map, nodes);
     let reason = |partition: &Partition<'_>| {
@@ -23,6 +23,7 @@ impl Layout<'_> {
         if next.is_some() || !has_target && !is_misplaced(self.map, topic, plan) {
             return None;
         }
+
         if !self.has_majority(replicas) {
             let silent = replicas.iter().filter(|node| !self.nodes.connected.contains(node));
             let silent: Vec<String> = silent.map(|node| format!("node {node} does not answer")).collect();
@@ -32,6 +33,7 @@ impl Layout<'_> {
             let remedy = replicas.iter().find(is_lost).map(remedy).unwrap_or_default();
             return Some(format!("no majority of its replicas: {}{remedy}", silent.join(", ")));
         }
+
         if has_target {
             // The leader of the partition knows more.
             return None;
@@ -49,6 +51,7 @@ impl Layout<'_> {
         if let Some((lost, node)) = replicas.iter().find_map(successor) {
             return format!("node {node}, which takes the place of node {lost}, {}", self.trouble(node));
         }
+
         let others = self.map.nodes.keys().copied().filter(may_host).filter(|node| !self.nodes.healthy.contains(node));
         let others: Vec<String> = others.map(|node| format!("node {node} {}", self.trouble(node))).collect();
         match &topic.service {
