@@ -7,7 +7,8 @@
 //!                                                                            embedded code ───┘
 //! ```
 //!
-//! **Invariant**: a name is checked first, so later errors quote only short ones. Then comes the right, so that a stranger learns nothing.
+//! **Invariant**: a name is checked first, so later errors quote only short names. The right is checked next, so a
+//! stranger learns nothing.
 //!
 //! `docs/use/entrances.md` lists what differs on purpose, and a test runs each of its rows through each entrance.
 use crate::{
@@ -30,11 +31,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long the creation of a topic waits until all partitions have leaders. After that it succeeds too: the topic exists.
+/// How long the creation of a topic waits until all partitions have leaders. After this time it still succeeds: the topic exists.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two checks for leaders.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A request that has waited longer changes nothing that a later request may have set.
+/// A request that has waited longer than this is refused if it could undo the change of a later request.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(1);
 /// Cursors that one consumer may have in a partition, unless its principal may change all cursors.
 const CURSORS_PER_CONSUMER: u32 = 1000;
@@ -75,6 +76,50 @@ pub(crate) struct History {
     pub restore_id: Option<u64>,
 }
 
+/// The current history of a topic, for a reader to store with its offset.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CurrentHistory {
+    pub topic_id: u32,
+    /// The id of the cluster's last restore.
+    pub restore_id: u64,
+}
+
+/// A record to append, with the partition that the client has named.
+pub(crate) struct AddressedRecord {
+    /// `None`: the partition of the key, or 0 without a key.
+    pub partition: Option<u32>,
+    pub record: NewRecord,
+}
+
+/// The records of one append, grouped by partition.
+struct Batches {
+    by_partition: BTreeMap<u32, Vec<NewRecord>>,
+    /// One for each record, in the order of the request. The offsets count from the start of the batch.
+    positions: Vec<RecordPosition>,
+}
+
+impl Batches {
+    /// Groups the records for a topic with this number of partitions. Refuses records that are too large, and unknown partitions.
+    fn new(log: &Log, topic: &str, partitions: u32, records: Vec<AddressedRecord>) -> Result<Self, LogError> {
+        let mut by_partition = BTreeMap::<u32, Vec<NewRecord>>::new();
+        let mut positions = Vec::new();
+        for (index, AddressedRecord { partition: named, record }) in records.into_iter().enumerate() {
+            if record.size() > log.limits().record_bytes {
+                return Err(LogError::RecordTooLarge { index, size: record.size(), limit: log.limits().record_bytes });
+            }
+            let partition = named.or_else(|| Some(partition_for_key(record.key.as_ref()?, partitions))).unwrap_or(0);
+            if partition >= partitions {
+                return Err(LogError::PartitionOutOfRange { topic: topic.into(), partition, count: partitions });
+            }
+
+            let batch = by_partition.entry(partition).or_default();
+            positions.push(RecordPosition { partition, offset: batch.len() as u64 });
+            batch.push(record);
+        }
+        Ok(Batches { by_partition, positions })
+    }
+}
+
 /// Where a record was appended.
 #[derive(serde::Serialize, schemars::JsonSchema)]
 pub(crate) struct RecordPosition {
@@ -95,7 +140,7 @@ impl From<LogError> for AppendFailure {
     }
 }
 
-/// The start and end of each partition, or why it is down. Fails only if all are.
+/// The start and end of each partition, or why it is down. Fails only if all partitions are down.
 pub(crate) async fn offsets_of_each(
     log: &Log,
     topic: &str,
@@ -140,14 +185,15 @@ impl Entrance<'_> {
         }
     }
 
-    /// Refuses a request whose sender may have given up, and gone on at another node. Call it just before a change that can undo a later
-    /// one.
+    /// Refuses a request whose sender may have given up and continued at another node. Call this just before a change that can undo a
+    /// later change.
     pub fn check_recent(self) -> Result<(), LogError> {
         let why = match self.shared.pauses().may_have_delayed(self.began) {
             true => "was paused",
             false if self.began.elapsed() > MAX_WAIT => "has waited for other nodes",
             false => return Ok(()),
         };
+
         let node = self.shared.node();
         Err(LogError::Unavailable(format!(
             "node {node} {why}, so this request may be older than later ones: send it again"
@@ -174,29 +220,13 @@ impl Entrance<'_> {
     pub(crate) async fn append_each(
         self,
         topic: &str,
-        records: Vec<(Option<u32>, NewRecord)>,
+        records: Vec<AddressedRecord>,
         options: &AppendOptions,
     ) -> Result<Vec<RecordPosition>, AppendFailure> {
         let log = self.shared.log()?;
         let partitions = find_topic(log, topic).await?.partitions.len() as u32;
-        let is_routed = partitions > 1 && records.iter().any(|(named, _)| named.is_none());
-
-        let mut batches = BTreeMap::<u32, Vec<NewRecord>>::new();
-        let mut positions = Vec::new();
-        for (index, (named, record)) in records.into_iter().enumerate() {
-            if record.size() > log.limits().record_bytes {
-                return Err(
-                    LogError::RecordTooLarge { index, size: record.size(), limit: log.limits().record_bytes }.into()
-                );
-            }
-            let partition = named.or_else(|| Some(partition_for_key(record.key.as_ref()?, partitions))).unwrap_or(0);
-            if partition >= partitions {
-                return Err(LogError::PartitionOutOfRange { topic: topic.into(), partition, count: partitions }.into());
-            }
-            let batch = batches.entry(partition).or_default();
-            positions.push(RecordPosition { partition, offset: batch.len() as u64 });
-            batch.push(record);
-        }
+        let is_routed = partitions > 1 && records.iter().any(|record| record.partition.is_none());
+        let Batches { by_partition: batches, positions } = Batches::new(log, topic, partitions, records)?;
 
         // A sender that counts for the whole topic would have some of its records taken for duplicates.
         if options.producer.is_some_and(|stamp| batches.len() > 1 || (stamp.sequence > 0 && is_routed)) {
@@ -237,7 +267,7 @@ impl Entrance<'_> {
         Err(AppendFailure { error, positions })
     }
 
-    /// Refuses reads of this sender in a topic, which may be one of the nodes.
+    /// Refuses reads of this sender in a topic, which may be an internal topic of the nodes.
     pub fn check_read(self, topic: &str) -> Result<(), RequestError> {
         check_name(topic)?;
         self.require(Right::Read(topic), topic)
@@ -249,15 +279,16 @@ impl Entrance<'_> {
         if self.principal.may(Right::Write(topic)) { Ok(()) } else { self.require(Right::Read(topic), topic) }
     }
 
-    /// Checks that a reader can continue at an offset of the history that it has stored. Returns the ids of the topic and of the last
-    /// restore, for the reader to store.
+    /// Checks that a reader can continue at an offset of the history that it has stored.
     pub(crate) fn check_position(
         self,
-        (topic, partition): (&str, u32),
+        topic: &str,
+        partition: u32,
         offset: Offset,
         stored: History,
-    ) -> Result<(u32, u64), RequestError> {
+    ) -> Result<CurrentHistory, RequestError> {
         let log = self.shared.log()?;
+
         // `_cluster` is not in its own map.
         let topic_id = if topic == CLUSTER_TOPIC { 0 } else { log.find_topic(topic)?.id };
         if stored.topic_id.is_some_and(|stored| stored != topic_id) {
@@ -266,7 +297,8 @@ impl Entrance<'_> {
         if let Some(restore_id) = stored.restore_id {
             log.check_offset(topic, partition, offset, restore_id)?;
         }
-        Ok((topic_id, log.restore_id()?))
+
+        Ok(CurrentHistory { topic_id, restore_id: log.restore_id()? })
     }
 
     /// Adds records that are sent to the metrics.
@@ -306,7 +338,7 @@ impl Entrance<'_> {
         if let CursorChange::Commit(offset, stored) = change
             && stored != History::default()
         {
-            self.check_position((topic, partition), offset, stored)?;
+            self.check_position(topic, partition, offset, stored)?;
         }
         self.check_recent()?;
         let result = apply.await?;
@@ -316,7 +348,7 @@ impl Entrance<'_> {
         Ok(result)
     }
 
-    /// Refuses a new cursor of a principal that has its share of those that a partition can have.
+    /// Refuses a new cursor if its consumer already has [`CURSORS_PER_CONSUMER`] cursors in the partition.
     async fn check_cursor_quota(self, CursorPath { topic, partition, name }: CursorPath<'_>) -> Result<(), LogError> {
         let log = self.shared.log()?;
         if self.principal.may(Right::Cursor("*"))
@@ -335,7 +367,7 @@ impl Entrance<'_> {
     }
 }
 
-/// Checks the name of a topic, which may be one of the nodes.
+/// Checks the name of a topic. The internal topics of the nodes, which begin with `_`, pass too.
 fn check_name(topic: &str) -> Result<(), LogError> {
     match topic.strip_prefix('_') {
         Some(name) if check_topic_name(name).is_ok() => Ok(()),
@@ -366,7 +398,7 @@ fn written_by_nodes(topic: &str) -> LogError {
     LogError::Invalid(format!("{topic} is a topic of the nodes: clients can only read it"))
 }
 
-/// The partition for an append, and its number: `partition` if given, otherwise that of the keys.
+/// The partition for an append, and its number: `partition` if given, otherwise the partition of the keys.
 pub(crate) fn to_append(
     log: &Log,
     topic: &str,
@@ -394,16 +426,18 @@ pub(crate) async fn find_topic(log: &Log, name: &str) -> Result<Topic, LogError>
 /// Waits until this node knows the leaders of a new topic.
 pub(crate) async fn await_leaders(log: &Log, topic: &Topic) {
     let began = Instant::now();
-    let lacks_leader = |partition| {
-        let is_opening = matches!(log.partition(&topic.name, partition), Err(LogError::Unavailable(_)));
-        is_opening || log.leadership(&topic.name, partition).is_ok_and(|known| known.leader.is_none())
-    };
-    while (0..topic.partitions.len() as u32).any(lacks_leader) {
+    while (0..topic.partitions.len() as u32).any(|partition| lacks_leader(log, &topic.name, partition)) {
         if began.elapsed() > LEADER_TIMEOUT {
             return tracing::warn!(topic = %topic.name, after = ?LEADER_TIMEOUT, "a partition still has no leader");
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether a partition is still opening on this node, or has no known leader.
+fn lacks_leader(log: &Log, topic: &str, partition: u32) -> bool {
+    let is_opening = matches!(log.partition(topic, partition), Err(LogError::Unavailable(_)));
+    is_opening || log.leadership(topic, partition).is_ok_and(|known| known.leader.is_none())
 }
 
 /// The gRPC address of a node, if known.

@@ -32,7 +32,7 @@ pub use crate::api::entrance::{Entrance, RequestError};
 
 /// How often a request asks for memory while there is none.
 const MEMORY_POLL: Duration = Duration::from_millis(10);
-/// Clients repeat what is refused. So the log of the node gets at most this many different warnings in this time.
+/// Clients repeat refused requests. So the log of the node gets at most this many different warnings in this time.
 const MAX_WARNINGS: usize = 20;
 const WARNING_WINDOW: Duration = Duration::from_secs(60);
 
@@ -44,7 +44,8 @@ pub(crate) struct PortSettings {
 }
 
 impl PortSettings {
-    /// Opens the port, and adds its address to the cluster map and to the certificate of the node. Returns what serves it.
+    /// Opens the port, and adds its address to the cluster map and to the certificate of the node. Returns the function that
+    /// serves the port.
     pub(crate) async fn open(
         self,
         config: &mut NodeConfig,
@@ -53,9 +54,11 @@ impl PortSettings {
         let failed =
             |source| StartError::Listen { address: listen, purpose: "Kafka clients", flag: "listen-kafka", source };
         let listener = TcpListener::bind(listen).await.map_err(failed)?;
+
         let own = config.log.nodes.iter().find(|node| node.id == config.log.node);
         let host = own.and_then(|own| split_address(&own.grpc)).map_or("localhost", |(host, _)| host);
         config.log.kafka = advertise.unwrap_or(reachable_address(listener.local_addr().map_err(failed)?, host));
+
         Ok(|shared: Shared| {
             let listener = shared.accept_clients(listener, Protocol::Kafka, shared.guard().tls());
             serve(KafkaPort { listener, shared, warnings: Arc::default() })
@@ -63,11 +66,17 @@ impl PortSettings {
     }
 }
 
+/// A refusal that was logged recently.
+struct Warning {
+    at: Instant,
+    why: String,
+}
+
 /// The open port.
 pub struct KafkaPort {
     listener: ClientListener,
     shared: Shared,
-    warnings: Arc<Mutex<Vec<(Instant, String)>>>,
+    warnings: Arc<Mutex<Vec<Warning>>>,
 }
 
 impl KafkaPort {
@@ -76,7 +85,9 @@ impl KafkaPort {
         loop {
             let stream = self.listener.accept().await;
             if let Ok(groups) = self.shared.registry().groups() {
-                let (shared, warnings, connection) = (self.shared.clone(), self.warnings.clone(), stream.connection());
+                let shared = self.shared.clone();
+                let warnings = self.warnings.clone();
+                let connection = stream.connection();
                 return (stream, Stranger(Arc::new(Connection { shared, groups, connection, warnings })));
             }
         }
@@ -87,7 +98,7 @@ struct Connection {
     shared: Shared,
     groups: Groups,
     connection: ClientConnection,
-    warnings: Arc<Mutex<Vec<(Instant, String)>>>,
+    warnings: Arc<Mutex<Vec<Warning>>>,
 }
 
 impl Connection {
@@ -101,9 +112,10 @@ impl Connection {
     fn warn(&self, client: &str, why: &str) {
         let [client, why] = [client, why].map(|text| &text[..text.floor_char_boundary(500)]);
         let mut recent = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        recent.retain(|(at, _)| at.elapsed() < WARNING_WINDOW);
-        if recent.len() < MAX_WARNINGS && recent.iter().all(|(_, earlier)| earlier != why) {
-            recent.push((Instant::now(), why.into()));
+        recent.retain(|warning| warning.at.elapsed() < WARNING_WINDOW);
+
+        if recent.len() < MAX_WARNINGS && recent.iter().all(|earlier| earlier.why != why) {
+            recent.push(Warning { at: Instant::now(), why: why.into() });
             tracing::warn!(
                 client,
                 address = self.connection.address().map(tracing::field::display),
@@ -182,7 +194,7 @@ impl Session {
         Session { api, began: Instant::now(), ..self.clone() }
     }
 
-    /// Notes that a part of this request is done. If that was in time, the next part is not late for it.
+    /// Notes that a part of this request is done. If the part was in time, the age of the request counts from now.
     pub fn note_progress(&mut self) {
         if self.entrance().check_recent().is_ok() {
             self.count_age_from(Instant::now());
@@ -206,12 +218,12 @@ impl Session {
         &self.connection.groups
     }
 
-    /// Its name and rights, as of the last [`Session::renew`].
+    /// The name and rights of the client, as of the last [`Session::renew`].
     pub fn principal(&self) -> &Principal {
         &self.principal
     }
 
-    /// Its IP address.
+    /// The IP address of the client.
     pub fn host(&self) -> String {
         self.connection.connection.address().map(|address| address.to_canonical().to_string()).unwrap_or_default()
     }
@@ -225,7 +237,7 @@ impl Session {
         self.connection.audit(self.principal.name(), format!("Kafka {}", self.api))
     }
 
-    /// Updates its rights. After an error the connection must end: the token is no longer valid, or this node cannot tell.
+    /// Updates the rights of the client. After an error the connection must end: the token is no longer valid, or this node cannot tell.
     pub fn renew(&mut self) -> Result<(), String> {
         self.principal.renew(&self.connection.groups.log);
         let checked = if self.principal.has_no_rights() {
@@ -251,6 +263,7 @@ impl Session {
         if self.principal.may(Right::Cursor("*")) {
             audit.begin_change(false).await?;
         }
+
         let result = Box::pin(change).await;
         match &result {
             Ok(_) => audit.finish(Outcome::Succeeded, "", None),
@@ -269,7 +282,7 @@ impl Session {
         Box::pin(entrance::find_topic(self.log(), name))
     }
 
-    /// Creates a topic, and waits for its leaders. It checks no rights.
+    /// Creates a topic, and waits for its leaders. Checks no rights.
     pub fn create_topic(&self, new: NewTopic) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async move {
             let topic = self.audited(format!("create topic {}", new.name), self.log().create_topic(new)).await?;
@@ -295,7 +308,7 @@ impl Session {
         ))
     }
 
-    /// `None`: its principal has its share.
+    /// Reserves memory without waiting. `None`: the principal has used up its share.
     pub fn try_memory(&self, bytes: usize) -> Option<Memory> {
         self.connection.shared.backlog().take(&self.principal.name().into(), bytes).map(|_permit| Memory { _permit })
     }

@@ -29,7 +29,7 @@ struct Inner {
     guard: Arc<Guard>,
     monitor: Arc<Monitor>,
     services: Services,
-    /// Of each port for clients. They share the memory in it.
+    /// The limits of each port for clients. The ports share the memory that the limits allow.
     connection_limits: ConnectionLimits,
     http_bodies: Quota,
     backlog: Quota,

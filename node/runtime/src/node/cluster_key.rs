@@ -1,4 +1,4 @@
-//! Reads the files with the cluster key and the own certificate again, every two seconds and at SIGHUP.
+//! Reloads the cluster key and the certificate of this node from their files, every two seconds and at SIGHUP.
 use crate::{
     monitoring::{alerts::AlertKind, monitor::Monitor},
     node::signals::reload_signal,
@@ -10,29 +10,37 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{
+    task::{JoinError, spawn_blocking},
+    time::sleep,
+};
 
 /// How often the file is read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Keeps the cluster key of a node up to date until the node stops.
-pub(crate) async fn watch(monitor: Arc<Monitor>, security: Arc<Security>) -> Result<(), String> {
+/// Keeps the cluster key of a node up to date until the node stops. Fails only if loading the key panics.
+pub(crate) async fn watch(monitor: Arc<Monitor>, security: Arc<Security>) -> Result<(), JoinError> {
     let expires = monitor.metrics.recorder.gauge(&CERTIFICATE_EXPIRES, &[]);
     let mut reload = reload_signal();
     let mut reported = None;
+
     while !monitor.life.is_stopping() {
         let path = security.path.clone();
-        let loaded = spawn_blocking(move || ClusterKey::load(&path)).await.map_err(|panic| panic.to_string())?;
+        let loaded = spawn_blocking(move || ClusterKey::load(&path)).await?;
         let now = SystemTime::now();
         security.update(loaded, now);
+
         let left = security.key().expires().duration_since(now);
         expires.set(left.map_or_else(|late| -late.duration().as_secs_f64(), |left| left.as_secs_f64()));
+
+        // A problem that lasts is reported once.
         let problem = security.status(now).and(reload_certificate(&monitor, &security).await).err();
         if let Some(text) = problem.clone().filter(|_| problem != reported) {
             tracing::warn!("{text}");
             monitor.alert(AlertKind::ClusterKey, "", text, 1);
         }
         reported = problem;
+
         tokio::select! {
             _ = reload.recv() => {}
             () = sleep(CHECK_INTERVAL) => {}
@@ -42,7 +50,7 @@ pub(crate) async fn watch(monitor: Arc<Monitor>, security: Arc<Security>) -> Res
     Ok(())
 }
 
-/// If the files cannot be used, the node keeps the certificate that it has.
+/// Reloads `tls.certificate`. If its files cannot be used, the node keeps its current certificate.
 async fn reload_certificate(monitor: &Monitor, security: &Security) -> Result<(), String> {
     let Some(first) = monitor.life.config.security.certificate.clone() else { return Ok(()) };
     let loaded = spawn_blocking(move || first.reload()).await.map_err(|panic| panic.to_string())?;

@@ -29,10 +29,10 @@ use tokio::{
 
 /// Pause before a node looks up its members again.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of nodes that choose ports on one machine. Those of more nodes would overlap: 7000 + 101 = 7100 + 1.
+/// Maximum number of nodes that choose ports on one machine. With more nodes, the ranges would overlap: 7000 + 101 = 7100 + 1.
 const MAX_NODES: u16 = 99;
 
-/// The open ports of a node, except for that of its log.
+/// The open ports of a node, except for the peer port, which the log opens.
 pub(crate) struct Ports {
     pub(crate) http: TcpListener,
     pub(crate) grpc: TcpListener,
@@ -54,24 +54,30 @@ async fn bind(address: SocketAddr, purpose: &'static str, flag: &'static str) ->
     TcpListener::bind(address).await.map_err(|source| StartError::Listen { address, purpose, flag, source })
 }
 
-/// Opens the ports of a node. If it joins a running cluster, this waits for a member, and completes the configuration.
+/// Opens the ports of a node. If the node joins a running cluster, this waits for a member, and completes the configuration.
 pub(crate) async fn open_ports(config: &mut NodeConfig, site: &site::Site) -> Result<Ports, StartError> {
     let Some(JoinConfig { contacts }) = config.join.clone() else { return Ports::open(&config.listen).await };
+
     let saved = saved_address(&*Env::real().disk, &config.log.dir)?;
     let (listen, mut ports) = choose_ports(config.listen, saved.as_ref()).await?;
+
     let configured = config.log.nodes.first().map_or("", |own| &*own.peer);
     let host = match split_address(configured) {
         Some((host, _)) => host.to_owned(),
         None => own_host(listen, &contacts, saved.as_ref()).await,
     };
     let address = own_address(listen, configured, &host);
-    (config.listen, config.log.listen) = (listen, Some(listen.peer.to_string()));
+    config.listen = listen;
+    config.log.listen = Some(listen.peer.to_string());
     config.log.nodes = vec![address.clone()];
+
     let tls = match &config.cluster_key {
         Some(file) => Some(keys::tls(config, &file.key, 0)?),
         None => None,
     };
     let env = tls.clone().map_or_else(Env::real, Env::with_tls);
+
+    // Probes are answered while the node waits for a member.
     let (reasons, reason) = watch::channel(format!("asking {}", contacts.join(", ")));
     let (http, probed) = share(ports.http).map_err(|source| StartError::Listen {
         address: listen.http,
@@ -82,6 +88,7 @@ pub(crate) async fn open_ports(config: &mut NodeConfig, site: &site::Site) -> Re
     ports.http = http;
     let mut server = JoinSet::new();
     server.spawn(site::serve_newcomer(probed, config, site, tls, reason));
+
     let log = &mut config.log;
     let request = JoinRequest {
         dir: log.dir.clone(),
@@ -102,16 +109,20 @@ pub(crate) async fn open_ports(config: &mut NodeConfig, site: &site::Site) -> Re
         JoinError::Open(error) => StartError::Open(error),
         error => StartError::Join(error),
     })?;
+
     // A member gets its old id again, without asking.
     if !joined.nodes.is_empty() && saved.is_none_or(|saved| saved.id == 0) {
         tracing::info!("{}", describe(log.cluster, &joined, &address));
     }
+
     let Config { node, nodes, joined, .. } = Config::joined(log.dir.clone(), log.cluster, joined, address);
-    (log.node, log.nodes, log.joined) = (node, nodes, joined);
+    log.node = node;
+    log.nodes = nodes;
+    log.joined = joined;
     Ok(ports)
 }
 
-/// Two listeners on the same port. It stays open until both are dropped.
+/// Returns two listeners on the same port. The port stays open until both are dropped.
 fn share(listener: TcpListener) -> io::Result<(TcpListener, TcpListener)> {
     let listener = listener.into_std()?;
     let other = listener.try_clone()?;
@@ -138,28 +149,30 @@ fn is_in_use(error: &StartError) -> bool {
 /// Where a node may listen, in order of preference. Ports that are 0 become those of its last start. At the first start
 /// they become the default ports plus 1, 2, and so on.
 fn candidates(listen: Listen, saved: Option<&NodeAddress>) -> Vec<Listen> {
-    let with_ports = |ports: [u16; 4]| {
-        let mut chosen = listen;
-        let all = [&mut chosen.http, &mut chosen.grpc, &mut chosen.peer, &mut chosen.admin];
-        for (address, port) in all.into_iter().zip(ports) {
-            if address.port() == 0 {
-                address.set_port(port);
-            }
-        }
-        chosen
-    };
     let mut candidates: Vec<Listen> = match saved {
         Some(NodeAddress { http, grpc, peer, admin, .. }) => {
             let port = |address: &String| split_address(address).map_or(0, |(_, port)| port);
-            vec![with_ports([http, grpc, peer, admin].map(port))]
+            vec![with_ports(listen, [http, grpc, peer, admin].map(port))]
         }
         None => (1..=MAX_NODES)
-            .map(|i| with_ports([HTTP_PORT, GRPC_PORT, PEER_PORT, ADMIN_PORT].map(|port| port + i)))
+            .map(|i| with_ports(listen, [HTTP_PORT, GRPC_PORT, PEER_PORT, ADMIN_PORT].map(|port| port + i)))
             .collect(),
     };
-    // They are all equal if all ports are configured.
+
+    // The candidates are all equal if all ports are configured.
     candidates.dedup();
     candidates
+}
+
+/// Replaces the ports that are 0. `ports`: for HTTP, gRPC, peers and operators.
+fn with_ports(mut listen: Listen, ports: [u16; 4]) -> Listen {
+    let addresses = [&mut listen.http, &mut listen.grpc, &mut listen.peer, &mut listen.admin];
+    for (address, port) in addresses.into_iter().zip(ports) {
+        if address.port() == 0 {
+            address.set_port(port);
+        }
+    }
+    listen
 }
 
 /// The host name or IP address at which other machines reach this one. Waits until the name of a member is known.
@@ -168,6 +181,7 @@ async fn own_host(listen: Listen, contacts: &[String], saved: Option<&NodeAddres
     if ![http, grpc, peer, admin].iter().any(|address| address.ip().is_unspecified()) {
         return String::new();
     }
+
     loop {
         for contact in contacts {
             match interface_to(contact).await {
@@ -179,6 +193,7 @@ async fn own_host(listen: Listen, contacts: &[String], saved: Option<&NodeAddres
         if let Some((host, _)) = saved.and_then(|saved| split_address(&saved.peer)) {
             return host.to_owned();
         }
+
         tracing::warn!(
             "waiting: there is no route to {}. To go on without it, set the address of this node with --address",
             contacts.join(", ")
@@ -191,13 +206,14 @@ async fn own_host(listen: Listen, contacts: &[String], saved: Option<&NodeAddres
 async fn interface_to(contact: &str) -> io::Result<IpAddr> {
     let unknown = || io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     let target = lookup_host(contact).await?.next().ok_or_else(unknown)?;
+
     let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(target).await?;
     Ok(socket.local_addr()?.ip())
 }
 
-/// The addresses at which others reach a node. `configured`: that for other nodes, or empty.
+/// The addresses at which others reach a node. `configured`: the configured peer address, or empty.
 fn own_address(listen: Listen, configured: &str, host: &str) -> NodeAddress {
     let peer = if configured.is_empty() { reachable_address(listen.peer, host) } else { configured.to_owned() };
     NodeAddress {

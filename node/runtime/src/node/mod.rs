@@ -1,5 +1,5 @@
 //! Starts and stops a node. The ports are opened first, so that a port in use is found before any file is touched; then
-//! the log. A node that joins a running cluster does so in between. A shutdown goes the other way, within a deadline.
+//! the log. In between, a new node joins its cluster. A shutdown reverses this order, within a deadline.
 #[cfg(feature = "kafka")]
 use crate::api::kafka_port::{KafkaPort, PortSettings};
 mod cluster_key;
@@ -30,7 +30,7 @@ use crate::{
 };
 use axum::Router;
 use corduroy_log::{Env, Halt, Log, NodeId, OpenError};
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, future::BoxFuture};
 use std::{
     fmt, mem::ManuallyDrop, ops::RangeInclusive, panic::resume_unwind, sync::Arc, thread::available_parallelism,
     time::Duration,
@@ -48,6 +48,9 @@ const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
 const CHECKS_PER_INTERVAL: usize = 64;
 
 type MakeTask = Box<dyn FnOnce(NodeHandle) -> BoxFuture<'static, ()> + Send>;
+
+/// The servers and background tasks of a node. Each runs until the node stops.
+type Tasks = JoinSet<Result<(), StartError>>;
 
 /// Configures and starts a [`Node`]; see [`Node::builder`]. Its methods can be called in any order.
 #[derive(Default)]
@@ -108,7 +111,7 @@ impl Builder {
         self
     }
 
-    /// Adds a [`Projection`]. A clone of `open` is called whenever it begins on this node, and after each error.
+    /// Adds a [`Projection`]. A clone of `open` is called whenever the projection starts on this node, and after each error.
     pub fn projection<P: Projection, F>(self, open: impl FnOnce(DataDir) -> F + Clone + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<P, ProjectionError>> + Send + 'static,
@@ -221,7 +224,7 @@ impl Builder {
     }
 
     /// Adds consumers that store their own offsets to the command `consumers`, the console, the metrics and the warnings of
-    /// `status`. `list` returns those that run on this node. It is called for each of these questions, which waits for it.
+    /// `status`. `list` returns those that run on this node. Each of these reports calls `list`, and waits for it.
     pub fn consumers<F>(self, list: impl Fn(Services) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Vec<ConsumerOffset>> + Send + 'static,
@@ -257,13 +260,8 @@ impl Builder {
         let mut warnings = self.site.check(&names)?;
 
         for name in &names {
-            for source in self
-                .services
-                .host(name)
-                .into_iter()
-                .flat_map(|host| &host.service.info().peers)
-                .filter(|source| !names.contains(source))
-            {
+            let sources = self.services.host(name).into_iter().flat_map(|host| &host.service.info().peers);
+            for source in sources.filter(|source| !names.contains(source)) {
                 warnings.push(format!(
                     "the service {name} listens to {source}, and the program has no such service: add it, unless other \
                      nodes run it"
@@ -315,13 +313,14 @@ impl Builder {
             let ports = tokio::select! {
                 biased;
                 ports = self.open_ports() => ports,
-                // It was waiting for a member of the cluster.
+                // The node was still waiting for a member of the cluster.
                 () = &mut end => return Ok(()),
             };
             let mut node = match ports {
                 Ok(ports) => Node::serve(self, ports)?,
                 Err(error) => return unless_removed(error),
             };
+
             let outcome = tokio::select! {
                 opened = node.open() => match opened {
                     Ok(()) => tokio::select! {
@@ -332,6 +331,7 @@ impl Builder {
                 },
                 () = &mut end => Ok(()),
             };
+
             node.shutdown().await;
             outcome
         })
@@ -346,6 +346,7 @@ impl Builder {
         let config = self.config.as_mut().ok_or(StartError::NoConfig)?;
         self.services.install(&mut config.log)?;
         config.log_file.as_ref().map_or(Ok(()), logs::write_to)?;
+
         let ports = join::open_ports(config, &self.site).await?;
         #[cfg(feature = "kafka")]
         if let Some(port) = self.kafka.take() {
@@ -370,7 +371,7 @@ impl Builder {
     }
 }
 
-/// A node that has left the cluster ends without an error.
+/// Returns the error, unless it says that the node has left the cluster: such a node ends without an error.
 fn unless_removed(error: StartError) -> Result<(), StartError> {
     match error {
         StartError::Open(OpenError::Halt(halt @ Halt::Removed(_))) => {
@@ -430,9 +431,9 @@ pub struct Node {
     shared: Shared,
     handle: NodeHandle,
     router: Router,
-    servers: JoinSet<Result<(), String>>,
+    servers: Tasks,
     /// Threads of the log, which serve no client requests. Otherwise a heartbeat could wait behind a thousand requests,
-    /// and a leader would lose its leadership. Only a clean shutdown ends them, because clones of the log can outlive
+    /// and a leader would lose its leadership. Only a clean shutdown ends the threads, because clones of the log can outlive
     /// the node.
     threads: ManuallyDrop<Runtime>,
 }
@@ -475,8 +476,9 @@ impl Node {
         let mut config = config.ok_or(StartError::NoConfig)?;
         site.values.insert(DataDir::of(&config));
         let Ports { http, grpc, admin } = ports;
-        // Port 0 has become a free one.
+        // If the configured port is 0, the operating system has chosen a free one.
         config.listen.http = http.local_addr().unwrap_or(config.listen.http);
+
         let security = Security::new(&config)?.map(Arc::new);
         let (audit, actions) = AuditQueue::new(security.is_some());
         config.log.audit = audit.for_port(config.listen.peer.port());
@@ -484,38 +486,31 @@ impl Node {
         shared.pauses().watch().expect("a node can start a thread");
         let build = [program::name(), site.version(), env!("CARGO_PKG_VERSION")];
         shared.metrics().recorder.gauge(&BUILD_INFO, &build).set(1.0);
+
         let (router, state) = site.router(&shared)?;
         let calls = GrpcCalls { state: state.clone() };
         let handle = NodeHandle { shared: shared.clone(), state };
-        let mut servers = JoinSet::new();
+
+        let mut servers = Tasks::new();
         let (health, health_service) = tonic_health::server::health_reporter();
-        servers.spawn(http::serve(http, shared.clone(), router.clone()));
-        servers.spawn(grpc::serve_clients(grpc, shared.clone(), calls, own_grpc, health_service));
-        servers.spawn(grpc::serve_operators(admin, shared.clone()));
-        servers.spawn(watch_health(shared.clone(), health));
+        servers.spawn(http::serve(http, shared.clone(), router.clone()).map(Ok));
+        spawn_fallible(&mut servers, grpc::serve_clients(grpc, shared.clone(), calls, own_grpc, health_service));
+        spawn_fallible(&mut servers, grpc::serve_operators(admin, shared.clone()));
+        servers.spawn(watch_health(shared.clone(), health).map(Ok));
+
         for make in tasks {
             let task = shared.metrics().with_recorder(|| make(handle.clone()));
-            let shared = shared.clone();
-            servers.spawn(async move {
-                tokio::select! {
-                    () = task => Err("a task of the program (`App::task`) has returned. It must run for as long as the node".into()),
-                    () = shared.stopping() => Ok(()),
-                }
-            });
+            servers.spawn(run_program_task(task, shared.clone()));
         }
-        servers.spawn(watch_errors::watch(shared.monitor().clone()));
-        servers.spawn(watch_history::watch(shared.monitor().clone()));
+
+        spawn_fallible(&mut servers, watch_errors::watch(shared.monitor().clone()));
+        spawn_fallible(&mut servers, watch_history::watch(shared.monitor().clone()));
         if let Some(security) = security {
-            servers.spawn(cluster_key::watch(shared.monitor().clone(), security));
-            servers.spawn(audit_writer::write(shared.guard().clone(), actions));
-            let shared = shared.clone();
-            servers.spawn(async move {
-                tokio::select! {
-                    () = shared.guard().lease.keep(|| shared.opened()) => Ok(()),
-                    () = shared.stopping() => Ok(()),
-                }
-            });
+            spawn_fallible(&mut servers, cluster_key::watch(shared.monitor().clone(), security));
+            spawn_fallible(&mut servers, audit_writer::write(shared.guard().clone(), actions));
+            servers.spawn(keep_lease(shared.clone()).map(Ok));
         }
+
         let threads =
             runtime::Builder::new_multi_thread().worker_threads(log_threads()).thread_name("log").enable_all().build();
         Ok(Node { shared, handle, router, servers, threads: ManuallyDrop::new(threads.map_err(StartError::Threads)?) })
@@ -528,11 +523,13 @@ impl Node {
         let environment = self.shared.guard().tls().cloned().map_or_else(Env::real, Env::with_tls);
         let opened = self.threads.spawn(Log::open(config.log.clone(), environment)).await;
         let log = opened.unwrap_or_else(|error| resume_unwind(error.into_panic()))?;
+
         let listen = config.listen;
         tracing::info!(
             node = log.node(), boot = log.boot_epoch(), http = %listen.http, grpc = %listen.grpc, peer = %listen.peer,
             admin = %listen.admin, "the node is up"
         );
+
         self.shared.monitor().observations.history.load(&config.log.dir);
         self.shared.services().start(&log);
         let groups = self.shared.registry().groups().expect("the registry has the log");
@@ -543,18 +540,18 @@ impl Node {
                 () = shared.stopping() => {}
             }
         });
+
         self.shared.life().set_log(log);
         Ok(())
     }
 
     /// Waits until a server or a background task ends, which is a failure before the shutdown.
     async fn failed(&mut self) -> StartError {
-        let text = match self.servers.join_next().await {
-            Some(Ok(Err(text))) => text,
-            Some(Ok(Ok(()))) | None => "it ended without an error".to_owned(),
-            Some(Err(panic)) => panic.to_string(),
-        };
-        StartError::Server(text)
+        match self.servers.join_next().await {
+            Some(Ok(Err(error))) => error,
+            Some(Ok(Ok(()))) | None => StartError::Server("it ended without an error".to_owned()),
+            Some(Err(panic)) => StartError::Server(panic.to_string()),
+        }
     }
 
     /// Shuts the node down: makes it unready, transfers its leaderships, answers the requests in progress, syncs the
@@ -566,38 +563,70 @@ impl Node {
     async fn shut_down(mut self) {
         let deadline = self.shared.config().shutdown_timeout;
         tracing::info!(node = self.shared.node(), ?deadline, "shutting down");
-        self.shared.life().set_leaving();
+        // Each of the three steps gets a third of the time.
         let third = deadline / 3;
+
+        self.shared.life().set_leaving();
         if let Some(log) = self.shared.opened()
             && timeout(third, log.leave()).await.is_err()
         {
             tracing::warn!(after = ?third, "still leading partitions: no other replica took over in time");
         }
+
         self.shared.life().stop();
         let drained = timeout(third, async { while self.servers.join_next().await.is_some() {} }).await;
         if drained.is_err() {
             tracing::warn!(after = ?third, "connections are still open and will be closed");
             self.servers.shutdown().await;
         }
+
         if let Some(log) = self.shared.opened()
             && timeout(third, log.shutdown()).await.is_err()
         {
             tracing::warn!(after = ?third, "the log did not stop in time; the next start recovers it");
         }
+
         ManuallyDrop::into_inner(self.threads).shutdown_background();
         tracing::info!(node = self.shared.node(), "stopped");
         logs::flush();
     }
 }
 
-/// Number of threads of the log: half of the processors. At low load, an entry passes through many short tasks, and with
-/// more threads than work they wake each other for it.
+/// Spawns a server or a background task whose error ends the node.
+fn spawn_fallible<E: fmt::Display + 'static>(
+    tasks: &mut Tasks,
+    task: impl Future<Output = Result<(), E>> + Send + 'static,
+) {
+    // Boxed, because the compiler limits how deep futures are nested.
+    let task = Box::pin(task);
+    tasks.spawn(async move { task.await.map_err(|error| StartError::Server(error.to_string())) });
+}
+
+/// Runs a background task of the program until the node stops. Fails if the task returns before that.
+async fn run_program_task(task: BoxFuture<'static, ()>, shared: Shared) -> Result<(), StartError> {
+    const RETURNED: &str = "a task of the program (`App::task`) has returned. It must run for as long as the node";
+    tokio::select! {
+        () = task => Err(StartError::Server(RETURNED.into())),
+        () = shared.stopping() => Ok(()),
+    }
+}
+
+/// Renews the lease on the rights of principals until the node stops.
+async fn keep_lease(shared: Shared) {
+    tokio::select! {
+        () = shared.guard().lease.keep(|| shared.opened()) => {}
+        () = shared.stopping() => {}
+    }
+}
+
+/// Number of threads of the log: half of the processors. At low load, an entry passes through many short tasks, and
+/// surplus threads would only wake each other to pass it on.
 fn log_threads() -> usize {
     available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
 }
 
 /// Updates the gRPC health service, and aggregates metrics, which would grow while nobody scrapes them.
-async fn watch_health(shared: Shared, health: tonic_health::server::HealthReporter) -> Result<(), String> {
+async fn watch_health(shared: Shared, health: tonic_health::server::HealthReporter) {
     let mut skips = 0;
     while !shared.life().is_stopping() {
         if skips == 0 || shared.life().is_leaving() {
@@ -607,11 +636,12 @@ async fn watch_health(shared: Shared, health: tonic_health::server::HealthReport
         } else {
             skips -= 1;
         }
+
         shared.metrics().run_upkeep();
         let _ = timeout(HEALTH_INTERVAL, shared.stopping()).await;
     }
+
     grpc::report_health(&health, false).await;
-    Ok(())
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub fn raise_file_limit() -> Result<(), String> {
     check_file_limit(getrlimit(Resource::Nofile).current)
 }
 
-/// `limit`: `None` if there is none.
+/// Refuses a limit of open files that is too low. `None`: unlimited.
 fn check_file_limit(limit: Option<u64>) -> Result<(), String> {
     match limit {
         Some(limit) if limit < REQUIRED_FILES => Err(format!(

@@ -12,6 +12,7 @@ pub async fn shutdown_signal() {
     let mut terminate = listen(SignalKind::terminate());
     let mut interrupt = listen(SignalKind::interrupt());
     either(&mut terminate, &mut interrupt).await;
+
     tokio::spawn(async move {
         either(&mut terminate, &mut interrupt).await;
         eprintln!("stopped at once by a second signal");

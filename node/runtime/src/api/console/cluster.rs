@@ -105,7 +105,7 @@ struct Page {
     /// Number of partitions that have a leader.
     with_leader: usize,
     pending_moves: u32,
-    /// Those of the pending moves whose partitions have a leader, and how long each has taken.
+    /// The pending moves whose partitions have a leader, and how long each has taken.
     moves: Vec<(MoveView, FormattedDuration)>,
     /// The largest number of unread records of any consumer.
     lag: Count,
@@ -137,16 +137,17 @@ struct Replica {
 
 pub(super) async fn page(request: PageRequest) -> Response {
     let content = async {
-        // Without this question, each update of the page would be a refused request in the audit log.
+        // Without this check, each update of the page would be a refused request in the audit log.
         let shows_dead_letters = request.may(Method::GET, "/_corduroy/dead-letters").await;
         let dead_letters = async {
-            // Fails while a node that has some of them is unreachable.
+            // Fails while a node that has dead letters is unreachable.
             if shows_dead_letters {
                 request.get_stale::<Vec<IgnoredAny>>("/_corduroy/dead-letters").await.ok()
             } else {
                 None
             }
         };
+
         let (cluster, diagnostics, dead_letters) =
             future::join3(request.get("/_corduroy/cluster"), request.get("/_corduroy/diagnostics"), dead_letters).await;
         Ok(Page::new(cluster?, &diagnostics?, shows_dead_letters, dead_letters.map(|letters| letters.len())))
@@ -161,18 +162,13 @@ impl Page {
 
     fn new(cluster: Cluster, diagnostics: &Diagnostics, shows_dead_letters: bool, dead_letters: Option<usize>) -> Self {
         let Cluster { nodes, partitions, pending_moves, moves } = cluster;
-        // As for each node, the cluster map does not count.
+        // The partition of the cluster map is not counted, as in the count of each node.
         let counted = || partitions.iter().filter(|partition| partition.topic != corduroy_log::CLUSTER_TOPIC);
         let lag = Consumer::all(&diagnostics.consumers).iter().filter_map(|consumer| consumer.lag).max().unwrap_or(0);
-        let commit = |node: &Node| {
-            let stages = diagnostics.latencies.iter().filter(|stage| stage.node == node.id && stage.subject.is_empty());
-            let of = |name| stages.clone().find(|stage| stage.stage == name).map(|stage| stage.p99_seconds);
-            // The own sync runs while the leader waits for the majority.
-            Some(of("majority")? + of("queue").unwrap_or(0.0) + of("apply").unwrap_or(0.0))
-        };
+
         Page {
             appended: counted().map(|partition| partition.end_offset).fold(0, u64::saturating_add),
-            commit_seconds: nodes.iter().filter_map(commit).reduce(f64::max),
+            commit_seconds: nodes.iter().filter_map(|node| slow_commit_seconds(node, diagnostics)).reduce(f64::max),
             warnings: diagnostics.warnings(),
             ready: nodes.iter().filter(|node| node.ready).count(),
             with_leader: counted().filter(|partition| partition.leader.is_some()).count(),
@@ -188,6 +184,14 @@ impl Page {
     }
 }
 
+/// The sum of the stages of a commit on a node, at their 99th percentiles. `None`: the node has had no commits.
+fn slow_commit_seconds(node: &Node, diagnostics: &Diagnostics) -> Option<f64> {
+    let stages = diagnostics.latencies.iter().filter(|stage| stage.node == node.id && stage.subject.is_empty());
+    let p99 = |name| stages.clone().find(|stage| stage.stage == name).map(|stage| stage.p99_seconds);
+    // The leader's sync is not added: it runs while the leader waits for the majority.
+    Some(p99("majority")? + p99("queue").unwrap_or(0.0) + p99("apply").unwrap_or(0.0))
+}
+
 fn with_duration(found: Move) -> (MoveView, FormattedDuration) {
     let seconds = found.since_millis / 1_000;
     (found.into(), format_duration(Duration::from_secs(seconds)))
@@ -198,26 +202,29 @@ fn topics(nodes: &[Node], partitions: Vec<Partition>) -> Vec<Topic> {
     for partition in partitions {
         by_name.entry(partition.topic.clone()).or_default().push(partition);
     }
-    let topic = |(name, partitions): (String, Vec<Partition>)| {
-        let role = |node: &Node| {
-            let own = partitions.iter().filter(|partition| partition.replicas.contains(&node.id));
-            let replica = |partition: &Partition| Replica {
-                partition: partition.partition,
-                is_leader: partition.leader == Some(node.id),
-            };
-            own.map(replica).collect()
-        };
+    by_name.into_iter().map(|(name, partitions)| Topic::new(name, &partitions, nodes)).collect()
+}
+
+impl Topic {
+    fn new(name: String, partitions: &[Partition], nodes: &[Node]) -> Self {
+        let records = partitions.iter().map(|partition| partition.end_offset.saturating_sub(partition.start_offset));
         let leaderless = partitions.iter().filter(|partition| partition.leader.is_none());
         Topic {
-            records: Count(
-                partitions.iter().map(|partition| partition.end_offset.saturating_sub(partition.start_offset)).sum(),
-            ),
-            roles: nodes.iter().map(role).collect(),
-            leaderless: leaderless.map(|partition| partition.partition).collect(),
             name,
+            records: Count(records.sum()),
+            roles: nodes.iter().map(|node| replicas_on(node, partitions)).collect(),
+            leaderless: leaderless.map(|partition| partition.partition).collect(),
         }
-    };
-    by_name.into_iter().map(topic).collect()
+    }
+}
+
+/// The replicas that a node has of these partitions.
+fn replicas_on(node: &Node, partitions: &[Partition]) -> Vec<Replica> {
+    partitions
+        .iter()
+        .filter(|partition| partition.replicas.contains(&node.id))
+        .map(|partition| Replica { partition: partition.partition, is_leader: partition.leader == Some(node.id) })
+        .collect()
 }
 
 #[cfg(test)]

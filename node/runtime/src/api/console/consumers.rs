@@ -27,7 +27,7 @@ struct Positions<'a> {
     form_token: FormToken,
     topic: &'a str,
     name: &'a str,
-    /// With the offset that the reset would set.
+    /// Each position, with the offset that the reset would set.
     positions: Vec<(ConsumerLag, Option<u64>)>,
     may_reset: bool,
     /// The time of a reset that is yet to be confirmed, as entered. Empty: there is none.
@@ -45,24 +45,19 @@ pub(super) async fn page(request: PageRequest) -> Response {
 }
 
 pub(super) async fn one(request: PageRequest, Path(topic): Path<String>) -> Response {
-    let (request, topic) = (&request, &*topic);
+    let request = &request;
+    let topic = topic.as_str();
     let kind = request.query("kind").unwrap_or("cursor");
     let name = request.query("name").unwrap_or_default();
+
     let rights = [Right::Operate, Right::Read(topic), Right::Cursor(consumer_of(name))];
     let may_reset = kind == "cursor" && rights.into_iter().all(|right| request.has(right));
     let to = request.query("to").filter(|_| may_reset).unwrap_or_default();
-    let with_target = |read: ConsumerLag| async move {
-        if to.is_empty() {
-            return Ok((read, None));
-        }
-        let query = format!("limit=1&at={}", escaped(&format::in_utc(to)));
-        let target = RecordPage::read(request, topic, read.source, &query).await?.first();
-        Ok((read, Some(target)))
-    };
+
     let content = async {
         let mut reads = request.get::<Diagnostics>("/_corduroy/diagnostics").await?.consumers;
         reads.retain(|read| read.name == name && read.topic == topic && read.kind == kind);
-        let positions = try_join_all(reads.into_iter().map(with_target)).await?;
+        let positions = try_join_all(reads.into_iter().map(|read| with_target(request, topic, read, to))).await?;
         Ok(Positions {
             topic,
             name,
@@ -75,8 +70,25 @@ pub(super) async fn one(request: PageRequest, Path(topic): Path<String>) -> Resp
     request.show(&format!("{name} in {topic}"), content.await)
 }
 
+/// Adds the offset that a reset to the time `to` would set. Empty `to`: there is no reset.
+async fn with_target(
+    request: &PageRequest,
+    topic: &str,
+    read: ConsumerLag,
+    to: &str,
+) -> Result<(ConsumerLag, Option<u64>), PageError> {
+    if to.is_empty() {
+        return Ok((read, None));
+    }
+
+    let query = format!("limit=1&at={}", escaped(&format::in_utc(to)));
+    let target = RecordPage::read(request, topic, read.source, &query).await?.first();
+    Ok((read, Some(target)))
+}
+
 pub(super) async fn reset(request: PageRequest, Path(topic): Path<String>, form: Bytes) -> Response {
-    let (topic, name) = (escaped(&topic), field(&form, "cursor"));
+    let topic = escaped(&topic);
+    let name = field(&form, "cursor");
     let reset = json!({ "name": name, "to": format::in_utc(&field(&form, "to")) });
     let outcome = request.post(&format!("/_corduroy/topics/{topic}/cursors/reset"), None, &reset).await;
     request.finish(outcome, &format!("/_corduroy/console/consumers/{topic}?name={}", escaped(&name)))

@@ -39,7 +39,7 @@ struct DeadLetter {
     error: String,
     source: Option<Source>,
     tries: u32,
-    /// Number of inputs that are blocked by it.
+    /// Number of inputs that this dead letter blocks.
     blocked: usize,
     first_at: UtcTime,
     last_at: UtcTime,
@@ -71,6 +71,7 @@ pub(crate) async fn one(request: PageRequest, Path(id): Path<String>) -> Respons
     let found = request.get::<DeadLetter>(&route(&id, "")).await;
     let may_redrive = request.may(Method::POST, &route(&id, "/redrive")).await;
     let may_discard = request.may(Method::POST, &route(&id, "/discard")).await;
+
     let page = found.map(|letter| {
         let input = serde_json::to_string_pretty(letter.record.as_ref().unwrap_or(&letter.input)).unwrap_or_default();
         DetailPage { letter, input, may_redrive, may_discard, form_token: request.form_token() }

@@ -5,7 +5,7 @@ use askama::Template;
 use axum::response::Response;
 use jiff::{SignedDuration, Timestamp};
 
-/// Rows of elections, at most.
+/// Maximum number of elections that the page lists.
 const MAX_ELECTIONS: usize = 500;
 
 macro_rules! page {

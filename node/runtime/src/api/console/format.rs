@@ -19,7 +19,9 @@ impl TryFrom<String> for UtcTime {
 
 impl fmt::Display for UtcTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (exact, date, time) = (self.0, self.0.strftime("%Y-%m-%d"), self.0.strftime("%H:%M:%S"));
+        let exact = self.0;
+        let date = self.0.strftime("%Y-%m-%d");
+        let time = self.0.strftime("%H:%M:%S");
         write!(f, "<time datetime=\"{exact}\" title=\"{exact}\"><span>{date}</span> <span>{time}</span></time>")
     }
 }
@@ -31,7 +33,7 @@ pub(super) fn in_utc(input: &str) -> String {
     format!("{}Z", input.trim_end_matches('Z'))
 }
 
-/// A time of a JSON route. Empty if it is none.
+/// Formats a time from a JSON route. Empty if the text is not a time.
 pub(super) fn time(text: &str) -> askama::filters::Safe<String> {
     askama::filters::Safe(UtcTime::try_from(text.to_owned()).map(|time| time.to_string()).unwrap_or_default())
 }

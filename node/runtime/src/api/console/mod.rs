@@ -16,7 +16,7 @@
 //! - `assets`: styles and scripts, which are part of the binary.
 //!
 //! **Invariant**: pages have no rules of services, and a GET changes nothing. The JSON routes get the principal of the
-//! browser, so a page cannot do more than it may.
+//! browser, so a page cannot do more than that principal may.
 mod assets;
 
 mod format;
@@ -192,7 +192,7 @@ fn as_page(mut endpoint: Endpoint) -> Endpoint {
     let rights = match &endpoint.declared.access {
         Access::Undeclared => Vec::new(),
         Access::Needs(rights) => rights.clone(),
-        // It stays public and needs credentials, which the check of the routes refuses.
+        // No page is public. The second rule contradicts the first, so the check of the routes refuses the endpoint.
         _ => return endpoint.signed_in(),
     };
     endpoint.declared.access = Access::InHandler;

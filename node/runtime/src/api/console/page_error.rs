@@ -38,7 +38,7 @@ impl PageError {
         PageError { status, is_temporary: headers.contains_key(header::RETRY_AFTER), problem }
     }
 
-    /// A successful response has other data than the page expects. This is a defect, and is logged as an error.
+    /// The error for a successful response with other data than the page expects. This is a defect, and is logged as an error.
     pub fn unreadable(error: &serde_json::Error) -> Self {
         tracing::error!(%error, "a page of the console cannot read the response of a route");
         let title = "Unexpected data from this node".into();
@@ -46,7 +46,7 @@ impl PageError {
         PageError { status: StatusCode::INTERNAL_SERVER_ERROR, is_temporary: false, problem }
     }
 
-    /// A field of a form is invalid.
+    /// The error for an invalid field of a form.
     pub(super) fn invalid(detail: String) -> Self {
         let problem = Problem { title: "Invalid input".into(), detail, ..Problem::default() };
         PageError { status: StatusCode::BAD_REQUEST, is_temporary: false, problem }

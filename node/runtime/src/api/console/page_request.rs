@@ -105,6 +105,12 @@ impl Frame<'_> {
     }
 }
 
+/// A successful response of a JSON route.
+struct RouteResponse {
+    headers: HeaderMap,
+    body: Bytes,
+}
+
 impl<State: Sync> FromRequestParts<State> for PageRequest {
     type Rejection = Problem;
 
@@ -169,7 +175,7 @@ impl PageRequest {
     /// # Errors
     /// Any error response, and a response with other data than `T`.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, PageError> {
-        read(&self.read(path).await?.1)
+        parse(&self.read(path).await?.body)
     }
 
     /// As [`PageRequest::get`]. `None`: the requested id is unknown.
@@ -183,12 +189,12 @@ impl PageRequest {
         }
     }
 
-    /// Calls a JSON route for data that may be a little old. So it does not wait for a leader.
+    /// Calls a JSON route for data that may be a little old, so that the call does not wait for a leader.
     ///
     /// # Errors
     /// As [`PageRequest::get`].
     pub async fn get_stale<T: DeserializeOwned>(&self, path: &str) -> Result<T, PageError> {
-        read(&self.read_stale(path).await?.1)
+        parse(&self.read_stale(path).await?.body)
     }
 
     /// Calls a JSON route that returns a list, and takes the link to the next page from its `Link` header.
@@ -196,11 +202,11 @@ impl PageRequest {
     /// # Errors
     /// As [`PageRequest::get`].
     pub async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<List<T>, PageError> {
-        let (headers, body) = self.read(path).await?;
+        let RouteResponse { headers, body } = self.read(path).await?;
         let link = headers.get(header::LINK).and_then(|link| link.to_str().ok()?.strip_prefix('<')?.split('>').next());
         let query = link.and_then(|link| Query::<Vec<(String, String)>>::try_from_uri(&link.parse().ok()?).ok());
         let after = query.and_then(|Query(query)| query.into_iter().find(|(name, _)| name == "after"));
-        Ok(List { rows: read(&body)?, next: after.map(|(_, after)| self.link_with("after", &after)) })
+        Ok(List { rows: parse(&body)?, next: after.map(|(_, after)| self.link_with("after", &after)) })
     }
 
     /// Posts to a JSON route. With the same idempotency key it takes effect once.
@@ -218,31 +224,32 @@ impl PageRequest {
         key: Option<&str>,
         body: &Value,
     ) -> Result<T, PageError> {
-        read(&self.post_for_body(path, key, body).await?)
+        parse(&self.post_for_body(path, key, body).await?)
     }
 
     async fn post_for_body(&self, path: &str, key: Option<&str>, body: &Value) -> Result<Bytes, PageError> {
         let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
         headers.extend(key.and_then(|key| HeaderValue::from_str(key).ok()).map(|key| (idempotency::HEADER, key)));
-        Ok(self.send(Method::POST, path, headers, body.to_string().into()).await?.1)
+        Ok(self.send(Method::POST, path, headers, body.to_string().into()).await?.body)
     }
 
     /// Reads current data. After the first failure for lack of a quorum, reads the data of this node and notes its age.
-    async fn read(&self, path: &str) -> Result<(HeaderMap, Bytes), PageError> {
+    async fn read(&self, path: &str) -> Result<RouteResponse, PageError> {
         if self.age.load(Ordering::Relaxed) == CURRENT {
             match self.send(Method::GET, path, HeaderMap::new(), Body::empty()).await {
                 Err(error) if error.is(ProblemKind::NO_QUORUM) => {}
                 response => return response,
             }
         }
-        let (headers, body) = self.read_stale(path).await?;
-        let age = headers.get(consistency::AGE).and_then(|age| age.to_str().ok()?.parse().ok()).unwrap_or(0);
+
+        let response = self.read_stale(path).await?;
+        let age = response.headers.get(consistency::AGE).and_then(|age| age.to_str().ok()?.parse().ok()).unwrap_or(0);
         let older = |before| Some(if before == CURRENT { age } else { age.max(before) });
         let _ = self.age.fetch_update(Ordering::Relaxed, Ordering::Relaxed, older);
-        Ok((headers, body))
+        Ok(response)
     }
 
-    async fn read_stale(&self, path: &str) -> Result<(HeaderMap, Bytes), PageError> {
+    async fn read_stale(&self, path: &str) -> Result<RouteResponse, PageError> {
         let headers = HeaderMap::from_iter([(consistency::HEADER, HeaderValue::from_static("stale"))]);
         self.send(Method::GET, path, headers, Body::empty()).await
     }
@@ -253,7 +260,7 @@ impl PageRequest {
         path: &str,
         headers: HeaderMap,
         body: Body,
-    ) -> Result<(HeaderMap, Bytes), PageError> {
+    ) -> Result<RouteResponse, PageError> {
         let mut request = self.request(method, path, body);
         request.headers_mut().extend(headers);
         let Ok(response) = self.console.api.clone().oneshot(request).await;
@@ -298,23 +305,13 @@ impl PageRequest {
         self.html(title, &content.render().unwrap_or_default())
     }
 
-    /// Shows HTML in the frame of the console. Escape the data in it with [`html`](crate::http::html). It can have neither
+    /// Shows HTML in the frame of the console. Escape the data in it with [`html`](crate::http::html). The HTML can have neither
     /// scripts nor styles. An element `<div id="live" hx-get="" hx-trigger="every 2s">` updates itself.
     pub fn html(&self, title: &str, content: &str) -> Response {
         let principal = self.client.get::<Principal>();
-        let is_shown = |link: &&Link| {
-            let is_missing =
-                matches!(link.right, Right::Read(topic) if self.console.services.partitions(topic).is_none());
-            !is_missing && principal.is_some_and(|principal| principal.may(link.right))
-        };
-        let mut sections: Vec<Links<'_>> = Vec::new();
-        for link in self.console.links.iter().filter(is_shown) {
-            match sections.iter_mut().find(|links| links.title == link.group) {
-                Some(links) => links.pages.push((&link.path, link.name)),
-                None => sections.push(Links { title: link.group, pages: vec![(&link.path, link.name)] }),
-            }
-        }
+        let sections = self.navigation(principal);
         let age = self.age.load(Ordering::Relaxed);
+
         let frame = Frame {
             title,
             node: self.console.services.log().ok().map(|log| log.node()),
@@ -329,6 +326,24 @@ impl PageRequest {
             content,
         };
         Html(frame.render().unwrap_or_default()).into_response()
+    }
+
+    /// The links that a principal sees, by group.
+    fn navigation(&self, principal: Option<&Principal>) -> Vec<Links<'_>> {
+        let mut sections: Vec<Links<'_>> = Vec::new();
+        for link in self.console.links.iter().filter(|link| self.shows_link(link, principal)) {
+            match sections.iter_mut().find(|links| links.title == link.group) {
+                Some(links) => links.pages.push((&link.path, link.name)),
+                None => sections.push(Links { title: link.group, pages: vec![(&link.path, link.name)] }),
+            }
+        }
+        sections
+    }
+
+    /// Whether the principal may follow a link, and the topic of the link, if any, exists.
+    fn shows_link(&self, link: &Link, principal: Option<&Principal>) -> bool {
+        let is_missing = matches!(link.right, Right::Read(topic) if self.console.services.partitions(topic).is_none());
+        !is_missing && principal.is_some_and(|principal| principal.may(link.right))
     }
 }
 
@@ -375,16 +390,16 @@ pub(super) async fn receive_form(
 }
 
 /// Reads the response of a JSON route.
-async fn read_response(response: Response) -> Result<(HeaderMap, Bytes), PageError> {
+async fn read_response(response: Response) -> Result<RouteResponse, PageError> {
     let (parts, body) = response.into_parts();
     let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
     if parts.status.is_success() {
-        return Ok((parts.headers, body));
+        return Ok(RouteResponse { headers: parts.headers, body });
     }
     Err(PageError::from_response(parts.status, &parts.headers, &body))
 }
 
-fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, PageError> {
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, PageError> {
     serde_json::from_slice(body).map_err(|error| PageError::unreadable(&error))
 }
 

@@ -51,6 +51,7 @@ pub(super) async fn page(request: PageRequest) -> Response {
     let services = request.readable_services();
     let services: Vec<&str> = services.iter().map(String::as_str).collect();
     let service = request.query("service").or(services.first().copied()).unwrap_or_default();
+
     let [prefix, after] = ["prefix", "after"].map(|name| request.query(name).unwrap_or_default());
     let path = format!(
         "/_corduroy/states/{}?limit={ROWS}&prefix={}&after={}",
@@ -58,6 +59,7 @@ pub(super) async fn page(request: PageRequest) -> Response {
         escaped(prefix),
         escaped(after)
     );
+
     let list = if service.is_empty() { Ok(List { rows: Vec::new(), next: None }) } else { request.list(&path).await };
     request.show("States", list.map(|list| States { services, service, prefix, list }))
 }

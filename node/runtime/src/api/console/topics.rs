@@ -19,7 +19,7 @@ use std::iter::repeat_n;
 use uuid::Uuid;
 
 const PATH: &str = "/_corduroy/console/topics";
-/// Deeper levels of a JSON record are not indented any further: it can have thousands.
+/// Deeper levels of a JSON record are not indented any further: a record can have thousands of levels.
 const MAX_INDENT: usize = 16;
 
 #[derive(Template)]
@@ -90,7 +90,7 @@ impl RecordPage {
         request.get_stale(&format!("/_corduroy/topics/{}/partitions/{partition}/records?{query}", escaped(topic))).await
     }
 
-    /// The offset at which it begins.
+    /// The offset at which the page begins.
     pub(super) fn first(&self) -> u64 {
         self.records.first().map_or(self.end, |record| record.offset)
     }
@@ -112,7 +112,7 @@ struct Record {
 }
 
 impl Record {
-    /// The kind of its content, unless that is JSON, and the content as JSON.
+    /// The kind of the record's content (empty for plain JSON), and the content as JSON.
     fn content(&self) -> (&str, String) {
         match self {
             Record { event: Some(event), data: Some(data), .. } => (event, data.to_string()),
@@ -130,16 +130,18 @@ impl Record {
     }
 }
 
-/// Breaks JSON into indented lines. It is not parsed, because that would round numbers and drop repeated members.
+/// Breaks JSON into indented lines. The JSON is not parsed, because that would round numbers and drop repeated members.
 pub(super) fn indented(json: &str) -> String {
     let mut text = String::new();
     let mut depth = 0_usize;
     let mut before = ' ';
     let mut in_string = false;
     let mut is_escaped = false;
+
     for char in json.chars() {
         if in_string {
-            (in_string, is_escaped) = (is_escaped || char != '"', !is_escaped && char == '\\');
+            in_string = is_escaped || char != '"';
+            is_escaped = !is_escaped && char == '\\';
         } else if char.is_ascii_whitespace() {
             continue;
         } else {
@@ -154,6 +156,7 @@ pub(super) fn indented(json: &str) -> String {
             in_string = char == '"';
             before = char;
         }
+
         text.push(char);
         if char == ':' && !in_string {
             text.push(' ');
@@ -162,7 +165,7 @@ pub(super) fn indented(json: &str) -> String {
     text
 }
 
-/// What a topic keeps.
+/// The retention of a topic, as text.
 fn retention(topic: &Topic) -> String {
     let age = topic.retain_seconds.map(|seconds| format::seconds(seconds as f64));
     let limits: Vec<String> = age.into_iter().chain(topic.retain_bytes.map(format::size)).collect();
@@ -182,25 +185,29 @@ pub(super) async fn page(request: PageRequest) -> Response {
 }
 
 pub(super) async fn create(request: PageRequest, form: Bytes) -> Response {
-    let number = |name: &str, unit: u64| match field(&form, name).trim() {
+    let created = async {
+        let topic = json!({
+            "name": field(&form, "name").trim(),
+            "partitions": number_field(&form, "partitions", 1)?,
+            "replication": number_field(&form, "replicas", 1)?,
+            "keyIndex": !field(&form, "index").is_empty(),
+            "retainSeconds": number_field(&form, "days", 86_400)?,
+            "retainBytes": number_field(&form, "gigabytes", 1_000_000_000)?,
+        });
+        request.post("/_corduroy/topics", None, &topic).await
+    };
+    request.finish(created.await, PATH)
+}
+
+/// The whole number in a field of a form, multiplied by `unit`. `None`: the field is empty.
+fn number_field(form: &[u8], name: &str, unit: u64) -> Result<Option<u64>, PageError> {
+    match field(form, name).trim() {
         "" => Ok(None),
         text => match text.parse::<u64>().ok().and_then(|number| number.checked_mul(unit)) {
             None => Err(PageError::invalid(format!("{name}: expected a whole number, found {text:?}"))),
             number => Ok(number),
         },
-    };
-    let created = async {
-        let topic = json!({
-            "name": field(&form, "name").trim(),
-            "partitions": number("partitions", 1)?,
-            "replication": number("replicas", 1)?,
-            "keyIndex": !field(&form, "index").is_empty(),
-            "retainSeconds": number("days", 86_400)?,
-            "retainBytes": number("gigabytes", 1_000_000_000)?,
-        });
-        request.post("/_corduroy/topics", None, &topic).await
-    };
-    request.finish(created.await, PATH)
+    }
 }
 
 pub(super) async fn append(request: PageRequest, Path(topic): Path<String>, form: Bytes) -> Response {
@@ -208,9 +215,11 @@ pub(super) async fn append(request: PageRequest, Path(topic): Path<String>, form
     struct Appended {
         partition: u32,
     }
+
     let key = Some(field(&form, "key")).filter(|key| !key.is_empty());
     let partition = field(&form, "partition").parse::<u32>().ok().filter(|_| key.is_none());
     let record = json!({ "key": key, "value": field(&form, "value"), "partition": partition });
+
     let topic = escaped(&topic);
     // The form has a random id, so only the same form with the same content is a repetition.
     let route = format!("/_corduroy/topics/{topic}/records?sequence=0&producer={}", blake3::hash(&form));
@@ -238,6 +247,7 @@ pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path
         let from = request.query("from").unwrap_or_default();
         let at = request.query("at").unwrap_or_default();
         let key = request.query("key").unwrap_or_default();
+
         let of_key = if key.is_empty() { String::new() } else { format!("&key={}", escaped(key)) };
         let begin = match (at, from) {
             ("", "") if key.is_empty() => format!("&from=-{ROWS}"),
@@ -259,11 +269,13 @@ pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path
         if is_live {
             records.reverse();
         }
+
         let link = |offset: u64| format!("?from={offset}{of_key}");
         let older = first.filter(|first| *first > start).map(|first| first.saturating_sub(ROWS as u64).max(start));
         let newer = (next < end).then_some(next);
         let may_append =
             request.has(Right::Operate) && request.has(Right::Write(&topic)) && request.is_writable(&topic);
+
         Ok(Records {
             form_token: request.form_token(),
             from: from.to_owned(),

@@ -37,6 +37,7 @@ fn rows(steps: Vec<StepJson>) -> Vec<Row> {
             bars.push((begin, end - begin + 1.0));
         }
     }
+
     steps.into_iter().zip(bars).map(|(step, (begin, width))| Row { step, begin, width }).collect()
 }
 

@@ -4,8 +4,8 @@
 //!   call ─▶ entry of its method ─▶ authenticate ─▶ rights of the entry ─▶ handler ─▶ Caller::require: right to a topic
 //! ```
 //!
-//! **Invariant**: a method without an entry is refused. [`METHODS`] has those of a node, and the application lists its
-//! own.
+//! **Invariant**: a method without an entry is refused. [`METHODS`] has the entries for the methods of a node, and the
+//! application lists its own.
 use self::MethodAccess::{Needs, Public, Unaudited};
 use super::failure::Failure;
 use crate::{
@@ -109,12 +109,12 @@ const METHODS: &[(&str, MethodAccess)] = &[
     ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", SIGNED_IN),
 ];
 
-/// What each method needs. Those of a node are listed with their packages, those of an application may be without.
+/// What each method needs. The methods of a node are listed with their packages; an application may omit the package.
 struct MethodTable(HashMap<&'static str, MethodAccess>);
 
 impl MethodTable {
     fn new(others: Vec<(&'static str, MethodAccess)>) -> Self {
-        // Of two entries for a method the last one counts, so an application cannot replace those of the node.
+        // Of two entries for a method the last one counts, so an application cannot replace the entries of the node.
         MethodTable(others.into_iter().chain(METHODS.iter().copied()).collect())
     }
 
@@ -132,54 +132,61 @@ impl MethodTable {
     }
 }
 
-/// Refuses calls whose senders lack a right. The others have their [`Principal`] in their extensions. `others`: what
+/// Refuses calls whose senders lack a right. Other calls get their [`Principal`] in their extensions. `others`: what
 /// the methods of the application need, such as `Seats/Hold`.
 pub(super) fn check(routes: Routes, shared: &Shared, others: Vec<(&'static str, MethodAccess)>) -> Routes {
     let shared = shared.clone();
     let methods = Arc::new(MethodTable::new(others));
-    let check = move |request: Request, next: Next| {
-        let (shared, methods) = (shared.clone(), methods.clone());
-        async move {
-            let began = Instant::now();
-            let method = methods.find(request.uri().path().trim_start_matches('/')).map_or("other", |(name, _)| name);
-            let may_begin_trace = !["corduroy.v1.Log/", "corduroy.v1.Admin/", "corduroy.groups.", "grpc.", "other"]
-                .iter()
-                .any(|own| method.starts_with(own));
-            let traced = Traced::request(format_args!("{method}"), request.headers(), may_begin_trace);
-            let response = trace::within(traced.as_ref(), serve(&shared, &methods, request, next)).await;
-            let response = response.unwrap_or_else(Status::into_http);
-            let code =
-                response.headers().get(Status::GRPC_STATUS).map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
-            let is_error = matches!(code, Code::Unknown | Code::Internal | Code::Unavailable | Code::DeadlineExceeded);
-            traced.inspect(|traced| traced.set_outcome(&format!("{code:?}"), is_error));
-            shared.metrics().answered_grpc(method, code, began);
-            response
-        }
-    };
+    let check = move |request: Request, next: Next| serve_and_measure(shared.clone(), methods.clone(), request, next);
     routes.into_axum_router().layer(middleware::from_fn(check)).into()
 }
 
+/// Serves a call in its trace, and counts it in the metrics.
+async fn serve_and_measure(shared: Shared, methods: Arc<MethodTable>, request: Request, next: Next) -> Response {
+    let began = Instant::now();
+    let method = methods.find(request.uri().path().trim_start_matches('/')).map_or("other", |(name, _)| name);
+    let may_begin_trace = !["corduroy.v1.Log/", "corduroy.v1.Admin/", "corduroy.groups.", "grpc.", "other"]
+        .iter()
+        .any(|own| method.starts_with(own));
+
+    let traced = Traced::request(format_args!("{method}"), request.headers(), may_begin_trace);
+    let response = trace::within(traced.as_ref(), serve(&shared, &methods, request, next)).await;
+    let response = response.unwrap_or_else(Status::into_http);
+
+    let code = response.headers().get(Status::GRPC_STATUS).map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
+    let is_error = matches!(code, Code::Unknown | Code::Internal | Code::Unavailable | Code::DeadlineExceeded);
+    traced.inspect(|traced| traced.set_outcome(&format!("{code:?}"), is_error));
+    shared.metrics().answered_grpc(method, code, began);
+    response
+}
+
+/// Checks the sender and the rights of a call, and runs its handler.
 async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: Next) -> Result<Response, Status> {
     let (mut call, mut body) = request.into_parts();
     let connection = call.extensions.get::<ClientConnection>().cloned().unwrap_or_default();
     let count = |call: &Parts| AnonymousRequest::begin(&connection, call).ok_or_else(anonymous::no_memory);
+
     // The check may wait for the cluster map. Meanwhile the body is not read, except for the object of a refusal.
     let waiting = if connection.is_signed_in() { None } else { Some((count(&call)?, connection.charge_input())) };
     let (caller, access) = identify(shared, methods, &call, &mut body).await?;
     drop(waiting);
+
     let body = authorize(&caller, access, call.uri.path().trim_start_matches('/'), body).await?;
     let Caller { principal, audit, .. } = caller;
     call.extensions.insert(principal.clone());
+
     if shared.guard().is_on() && principal.name().is_empty() {
         let anonymous = count(&call)?;
         call.extensions.insert(anonymous.clone());
         let response = next.run(Request::from_parts(call, anonymous.count_request(body))).await;
         return Ok(response.map(|body| anonymous.count_response(body)));
     }
-    // That service checks each message itself, so that its streams outlast a change of other rights.
+
+    // The Log service checks each message itself, so that its streams outlast a change of other rights.
     let is_log = call.uri.path().starts_with("/corduroy.v1.Log/");
     let body = if is_log { body } else { check_late_body(shared.guard(), &principal, body, None) };
     call.extensions.insert(audit.clone());
+
     let response = next.run(Request::from_parts(call, body)).await;
     // An error before the first message is in the headers.
     record_outcome(&audit, &Status::from_header_map(response.headers()).unwrap_or_else(|| Status::ok("")));
@@ -210,21 +217,18 @@ async fn identify(
         // The same answer as for a method that does not exist.
         return Err(Status::unimplemented(""));
     };
-    let caller_of = |principal: Principal| Caller {
-        shared: shared.clone(),
-        audit: RequestAudit::new(shared.guard(), call, principal.name(), method),
-        principal,
-    };
     if access == Public {
-        return Ok((caller_of(Principal::anyone()), access));
+        return Ok((Caller::new(shared, call, method, Principal::anyone()), access));
     }
+
     let token = bearer_token(&call.headers);
     let principal = authenticate_token(shared.guard(), token).await;
     let status = match principal.and_then(|principal| anonymous::sign_in(&call.extensions, principal)) {
-        Ok(principal) => return Ok((caller_of(principal), access)),
+        Ok(principal) => return Ok((Caller::new(shared, call, method, principal), access)),
         Err(error) => Failure::not_signed_in(error).into_status(),
     };
-    let audit = caller_of(Principal::anyone()).audit;
+
+    let audit = Caller::new(shared, call, method, Principal::anyone()).audit;
     if status.code() == Code::Unauthenticated
         && token.and_then(Token::parse).is_some()
         && method.starts_with("corduroy.")
@@ -261,17 +265,20 @@ async fn object_of(method: &str, body: Body) -> Option<String> {
         "corduroy.v1.Log/Subscribe" => &[1, 1],
         _ => &[1],
     };
+
     let read = async {
-        let (mut chunks, mut start) = (body.into_data_stream(), Vec::new());
+        let mut chunks = body.into_data_stream();
+        let mut start = Vec::new();
         while start.len() < MAX_REFUSED_BODY {
             start.extend(chunks.next().await?.ok()?.into_iter().take(MAX_REFUSED_BODY - start.len()));
-            // After the flag for compression, and the length.
+            // The message begins after five bytes: the flag for compression, and the length.
             if let Some(object) = start.get(5..).and_then(|message| field_at(message, path)) {
                 return Some(object);
             }
         }
         None
     };
+
     let object = timeout(OBJECT_TIMEOUT, read).await.ok()??;
     let is_name = !object.is_empty() && !object.contains(|c: char| c.is_control() || c == '/');
     is_name.then_some(object)
@@ -309,12 +316,18 @@ impl Audited for Caller {
 }
 
 impl Caller {
+    fn new(shared: &Shared, call: &Parts, method: &str, principal: Principal) -> Self {
+        let audit = RequestAudit::new(shared.guard(), call, principal.name(), method);
+        Caller { shared: shared.clone(), principal, audit }
+    }
+
     /// Splits a request that has passed [`check`] into its sender and its message.
     pub(super) fn split<T>(shared: &Shared, request: tonic::Request<T>) -> Result<(Self, T), Status> {
         let (Some(principal), Some(audit)) = (request.extensions().get().cloned(), request.extensions().get().cloned())
         else {
             return Err(Status::internal("defect: a call without a principal has reached its handler"));
         };
+
         let mut caller = Caller { shared: shared.clone(), principal, audit };
         // A client may send its message long after the headers.
         caller.renew()?;
@@ -329,7 +342,7 @@ impl Caller {
         self.principal.name()
     }
 
-    /// Its IP address, or an empty text.
+    /// The IP address of the sender. Empty if it is unknown.
     pub(super) fn host(&self) -> String {
         self.audit.event().address.map(|address| address.to_canonical().to_string()).unwrap_or_default()
     }
@@ -380,7 +393,8 @@ impl Caller {
         Failure::not_allowed(&denied).into_status()
     }
 
-    /// Names what an administrator is about to do. The audit log gets it with its outcome. If this fails, it must not be done.
+    /// Names what an administrator is about to do. The audit log gets the action with its outcome.
+    /// If this fails, the action must not be done.
     pub(super) async fn record(&self, action: String) -> Result<(), Status> {
         self.begin_change(action, false).await
     }

@@ -20,6 +20,14 @@ const MAX_BACKUP_TEXT: usize = 1000;
 /// Maximum validity of credentials that expire, in seconds: 100 years.
 const MAX_VALIDITY: u64 = 100 * 365 * 24 * 60 * 60;
 
+/// A token that was just generated.
+struct NewCredentials {
+    /// The cluster stores only this hash.
+    token_hash: [u8; 32],
+    /// The token, and all else that its holder needs to connect.
+    response: v1::CreateAccessResponse,
+}
+
 /// The Admin service of one node.
 pub(super) struct AdminApi {
     shared: Shared,
@@ -51,35 +59,38 @@ impl AdminApi {
         self.invalid(format!("{name:?} has no access: `corduroy access list` shows all names"))
     }
 
-    /// Makes a token. Returns its hash, and all that its holder needs.
-    fn new_credentials(&self) -> Result<([u8; 32], v1::CreateAccessResponse), Status> {
+    /// Generates a token.
+    fn new_credentials(&self) -> Result<NewCredentials, Status> {
         let Some(key) = self.shared.guard().cluster_key() else {
             let why = "nobody signs in to this cluster, because its nodes run without a cluster key";
             return Err(self.invalid(why.into()));
         };
+
         let token = Token::generate();
         let nodes = self.log()?.nodes();
         let addresses = |of: fn(&NodeAddress) -> &String| unique(nodes.iter().map(of));
-        let credentials = v1::CreateAccessResponse {
+        let response = v1::CreateAccessResponse {
             token: token.as_str().to_owned(),
             authorities_pem: key.authorities_pem(),
             grpc: addresses(|node| &node.grpc),
             admin: addresses(|node| &node.admin),
             http: addresses(|node| &node.http),
         };
-        Ok((token.hash(), credentials))
+        Ok(NewCredentials { token_hash: token.hash(), response })
     }
 
     /// When a new token expires. `None`: never.
     fn expiry(&self, valid_seconds: Option<u64>) -> Result<Option<Timestamp>, Status> {
         let max = self.shared.config().security.max_validity;
         let Some(seconds) = valid_seconds.or(max.map(|max| max.as_secs())) else { return Ok(None) };
+
         if let Some(max) = max.filter(|max| seconds > max.as_secs()).map(humantime::format_duration) {
             return Err(self.invalid(format!("credentials can be valid for at most {max} (access.max_validity)")));
         }
         if seconds == 0 || seconds > MAX_VALIDITY {
             return Err(self.invalid("credentials can be valid for 1 s to 100 years, or without a limit".into()));
         }
+
         Ok(Some(Timestamp(self.log()?.env().clock.now().0 + seconds * 1_000_000)))
     }
 
@@ -97,11 +108,14 @@ impl AdminApi {
 
     /// Changes the settings that a request names.
     async fn alter(&self, caller: &Caller, request: v1::AlterTopicRequest) -> Result<Topic, Status> {
-        let (v1::AlterTopicRequest { name, replication, retention }, entrance) = (request, caller.entrance());
+        let v1::AlterTopicRequest { name, replication, retention } = request;
+        let entrance = caller.entrance();
+
         let replicas = (replication > 0).then(|| format!("{replication} replicas"));
         let kept = retention.map(|kept| format!("retention of {} s, {} bytes (0: no limit)", kept.seconds, kept.bytes));
         let changes: Vec<String> = replicas.into_iter().chain(kept).collect();
         caller.record_urgent(format!("alter topic {name}: {}", changes.join("; "))).await?;
+
         let log = self.log()?;
         if name == CLUSTER_TOPIC {
             return Err(self.invalid(format!("{name} has a replica on every node, and its settings cannot be changed")));
@@ -111,6 +125,7 @@ impl AdminApi {
         }
         self.refresh_topic(&name).await?;
         entrance.check_recent().map_err(|error| self.status(&error))?;
+
         let mut altered = Err(LogError::Invalid("nothing to change: set the replication or the retention".into()));
         if replication > 0 {
             altered = Ok(log.set_replication(&name, replication).await.map_err(|error| self.status(&error))?);
@@ -121,19 +136,11 @@ impl AdminApi {
         altered.map_err(|error| self.status(&error))
     }
 
-    /// The status of each partition of a topic. Partitions that this node does not host have no leader and no offsets.
+    /// The status of each partition of a topic.
     fn partitions(&self, topic: &Topic) -> Result<Vec<v1::PartitionStatus>, Status> {
         let log = self.log()?;
-        let status = |(partition, replicas): (u32, &Vec<u64>)| match log.partition(&topic.name, partition) {
-            Ok(hosted) => convert::partition_status(&hosted),
-            Err(_) => v1::PartitionStatus {
-                topic: topic.name.clone(),
-                partition,
-                replicas: replicas.clone(),
-                ..v1::PartitionStatus::default()
-            },
-        };
-        Ok((0..).zip(&topic.partitions).map(status).collect())
+        let numbered = (0..).zip(&topic.partitions);
+        Ok(numbered.map(|(partition, replicas)| partition_status(log, &topic.name, partition, replicas)).collect())
     }
 }
 
@@ -154,6 +161,7 @@ impl admin_server::Admin for AdminApi {
             .observations
             .diagnose(self.log()?, &shared.services(), shared.life().uptime(), elections_since)
             .await;
+
         if details {
             let NodeConfig { log, services, .. } = shared.config();
             found.settings = format!("{:?}\n{:?}\n{services:?}", log.limits, log.timing);
@@ -171,6 +179,7 @@ impl admin_server::Admin for AdminApi {
             return Err(self
                 .invalid(format!("the destination and the detail of a backup have at most {MAX_BACKUP_TEXT} bytes")));
         }
+
         let now = self.log()?.env().clock.now();
         if run.state() != v1::BackupState::Unfinished {
             caller.record_repeated(format!(
@@ -191,10 +200,12 @@ impl admin_server::Admin for AdminApi {
         let (caller, request) = Caller::split(&self.shared, request)?;
         let v1::CreateTopicRequest { name, partitions, replication, key_index, service, retention } = request;
         caller.record(format!("create topic {name}")).await?;
+
         if name.starts_with('_') {
             return Err(self.invalid("a name that begins with '_' is reserved for a topic of the nodes".into()));
         }
         entrance::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;
+
         let log = self.log()?;
         let service = Some(service).filter(|service| !service.is_empty());
         let retention = retention.unwrap_or_default().into();
@@ -225,6 +236,7 @@ impl admin_server::Admin for AdminApi {
         let (caller, v1::DeleteTopicRequest { name, force }) = Caller::split(&self.shared, request)?;
         let entrance = caller.entrance();
         caller.record_urgent(format!("delete topic {name}")).await?;
+
         self.refresh_topic(&name).await?;
         if !self.shared.registry().is_service_topic(self.log()?, &name) {
             entrance::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;
@@ -233,6 +245,7 @@ impl admin_server::Admin for AdminApi {
                 "{name} is the topic of a service and holds its data: add --force to delete its state, too"
             )));
         }
+
         entrance.check_recent().map_err(|error| self.status(&error))?;
         self.log()?.delete_topic(&name).await.map_err(|error| self.status(&error))?;
         Ok(Response::new(v1::DeleteTopicResponse {}))
@@ -253,6 +266,7 @@ impl admin_server::Admin for AdminApi {
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
         let (caller, v1::RemoveNodeRequest { id, force }) = Caller::split(&self.shared, request)?;
         caller.record(format!("remove node {id}{}", if force { " by force" } else { "" })).await?;
+
         let log = self.log()?;
         let removal = if force { Box::pin(log.remove_lost_node(id)).await } else { log.remove_node(id).await };
         let removal = removal.map_err(|error| self.status(&error))?;
@@ -284,6 +298,7 @@ impl admin_server::Admin for AdminApi {
         let log = self.log()?;
         let topic_id = PartitionId(request.partition).topic();
         let topic = log.topics().into_iter().find(|topic| topic.id == topic_id);
+
         let response = Box::pin(log.read_replica(request)).await;
         if matches!(response.part, Some(Part::Entries(_) | Part::Base(_))) {
             let name = topic.as_ref().map_or(CLUSTER_TOPIC, |topic| &topic.name);
@@ -300,13 +315,14 @@ impl admin_server::Admin for AdminApi {
         check_new_name(&name).map_err(|why| self.invalid(why))?;
         let rules = self.rules(&rules)?;
         caller.record(format!("create access {name}: {}", rules.join(", "))).await?;
+
         let log = self.log()?;
-        let (token_hash, credentials) = self.new_credentials()?;
+        let NewCredentials { token_hash, response } = self.new_credentials()?;
         let expires = self.expiry(valid_seconds)?;
         let grant =
             AccessGrant { name, token_hash, rules, expires, created: log.env().clock.now(), ..AccessGrant::default() };
         log.grant_access(grant).await.map_err(|error| self.status(&error))?;
-        Ok(Response::new(credentials))
+        Ok(Response::new(response))
     }
 
     async fn renew_access(
@@ -317,17 +333,20 @@ impl admin_server::Admin for AdminApi {
             Caller::split(&self.shared, request)?;
         check_new_name(&name).map_err(|why| self.invalid(why))?;
         caller.record_urgent(format!("renew access {name}: overlap of {overlap_seconds} s")).await?;
+
         let log = self.log()?;
-        let (token_hash, credentials) = self.new_credentials()?;
+        let NewCredentials { token_hash, response } = self.new_credentials()?;
         let expires = self.expiry(valid_seconds)?;
+
         Box::pin(log.confirm_access()).await.map_err(|error| self.status(&error))?;
         let grant = log.access_grant(&name).ok_or_else(|| self.no_access(&name))?;
         if grant.expires.is_some() && expires.is_none() {
             return Err(self.invalid(format!("the credentials of {name} expire: give --valid for the new ones, too")));
         }
+
         let overlap = Duration::from_secs(overlap_seconds.min(MAX_VALIDITY));
         log.renew_access(&grant, token_hash, expires, overlap).await.map_err(|error| self.status(&error))?;
-        Ok(Response::new(credentials))
+        Ok(Response::new(response))
     }
 
     async fn change_access(
@@ -338,6 +357,7 @@ impl admin_server::Admin for AdminApi {
         let rules = self.rules(&rules)?;
         let log = self.log()?;
         caller.record(format!("change access {name}: {}", rules.join(", "))).await?;
+
         if log.change_access(&name, rules).await.map_err(|error| self.status(&error))? {
             Ok(Response::new(v1::ChangeAccessResponse {}))
         } else {
@@ -347,17 +367,12 @@ impl admin_server::Admin for AdminApi {
 
     async fn list_access(&self, _: Request<v1::ListAccessRequest>) -> Result<Response<v1::ListAccessResponse>, Status> {
         let log = self.log()?;
-        // So that the list has all changes that are done, on any node.
+        // A linearizable read updates the cluster map, so the list has all changes that any node has completed.
         let updated = log.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await;
         updated.map_err(|error| self.status(&error))?;
-        let access = |AccessGrant { name, rules, expires, created, replaced, .. }| v1::Access {
-            name,
-            rules,
-            expires: expires.map(Into::into),
-            created: Some(created.into()),
-            overlap_ends: replaced.into_values().max().filter(|end| *end > log.env().clock.now()).map(Into::into),
-        };
-        Ok(Response::new(v1::ListAccessResponse { access: log.access_grants().into_iter().map(access).collect() }))
+
+        let access = log.access_grants().into_iter().map(|grant| wire_access(log, grant)).collect();
+        Ok(Response::new(v1::ListAccessResponse { access }))
     }
 
     async fn revoke_access(
@@ -366,6 +381,7 @@ impl admin_server::Admin for AdminApi {
     ) -> Result<Response<v1::RevokeAccessResponse>, Status> {
         let (caller, v1::RevokeAccessRequest { name }) = Caller::split(&self.shared, request)?;
         caller.record_urgent(format!("revoke access {name}")).await?;
+
         let existed = self.log()?.revoke_access(&name).await.map_err(|error| self.status(&error))?;
         if !existed {
             caller.record_failure("there are no credentials with this name");
@@ -374,11 +390,12 @@ impl admin_server::Admin for AdminApi {
     }
 }
 
-/// The status of this node. While the log is not open yet, the fields that come from it are empty.
+/// The status of this node. While the log is not open yet, the fields that come from the log are empty.
 fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
     let config = &shared.config().log;
     let checks = shared.monitor().checks();
     let log = shared.opened();
+
     v1::NodeStatusResponse {
         node: config.node,
         cluster: config.cluster.to_string(),
@@ -402,6 +419,19 @@ fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
     }
 }
 
+/// The status of a partition. If this node does not host the partition, the status has no leader and no offsets.
+fn partition_status(log: &Log, topic: &str, partition: u32, replicas: &[u64]) -> v1::PartitionStatus {
+    match log.partition(topic, partition) {
+        Ok(hosted) => convert::partition_status(&hosted),
+        Err(_) => v1::PartitionStatus {
+            topic: topic.to_owned(),
+            partition,
+            replicas: replicas.to_vec(),
+            ..v1::PartitionStatus::default()
+        },
+    }
+}
+
 fn waiting_services(shared: &Shared, log: &Log) -> Vec<v1::WaitingService> {
     let registry = shared.registry();
     let wire = |name: &str| v1::WaitingService { name: name.into(), replication: registry.needed_nodes(log, name) };
@@ -417,6 +447,17 @@ fn unique<'a>(addresses: impl Iterator<Item = &'a String>) -> Vec<String> {
         }
     }
     unique
+}
+
+fn wire_access(log: &Log, grant: AccessGrant) -> v1::Access {
+    let AccessGrant { name, rules, expires, created, replaced, .. } = grant;
+    v1::Access {
+        name,
+        rules,
+        expires: expires.map(Into::into),
+        created: Some(created.into()),
+        overlap_ends: replaced.into_values().max().filter(|end| *end > log.env().clock.now()).map(Into::into),
+    }
 }
 
 fn wire_disk(log: &Log) -> v1::Disk {
@@ -459,6 +500,7 @@ fn wire_member(member: Member) -> v1::Node {
         MemberState::Leaving => ("leaving", None),
         MemberState::Replaced { by } => ("replaced", Some(by)),
     };
+
     v1::Node {
         state: state.to_owned(),
         replaced_by,

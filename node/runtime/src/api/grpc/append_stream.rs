@@ -94,6 +94,7 @@ impl Reader {
         tokio::pin!(stopping);
         let mut checks = tokio::time::interval(ACCESS_CHECK);
         checks.reset();
+
         loop {
             let request = tokio::select! {
                 request = requests.message() => request,
@@ -120,6 +121,7 @@ impl Reader {
         }
     }
 
+    /// Submits or refuses the append of a request. `Break`: the stream must end.
     async fn take(&mut self, request: v1::AppendStreamRequest) -> ControlFlow<()> {
         let id = request.correlation_id;
         let append = request.append.unwrap_or_default();
@@ -128,6 +130,7 @@ impl Reader {
             self.refuse(id, Failure::preceding()).await;
             return ControlFlow::Continue(());
         }
+
         match self.caller.renew().and_then(|()| route_append(&self.shared, &self.caller, append)) {
             Err(failure) => {
                 let remembered = if failure.breaks_order() { self.failed_targets.insert(target) } else { Ok(()) };
@@ -157,6 +160,7 @@ impl Reader {
         if queue.broken.load(Ordering::Acquire) {
             return self.refuse(id, Failure::preceding()).await;
         }
+
         let answer: BoxFuture<'static, _> = match self.submit(append).await {
             Ok(answer) => answer,
             Err(error) => {
@@ -167,6 +171,7 @@ impl Reader {
                 Box::pin(std::future::ready(Err(error)))
             }
         };
+
         // Cannot fail: the queue ends only after this reader.
         let _ = queue.pending.send(PendingAppend { id, answer }).await;
     }
@@ -193,31 +198,36 @@ impl Reader {
     }
 }
 
-/// Starts the task of a queue, which awaits its appends in order. It ends after the reader, with the last answer.
+/// Creates a queue and starts its task.
 fn start_queue(shared: Shared, answers: Answers) -> AnswerQueue {
-    let (pending, mut queue) = mpsc::channel::<PendingAppend>(QUEUE_LENGTH);
+    let (pending, queue) = mpsc::channel(QUEUE_LENGTH);
     let broken = Arc::new(AtomicBool::new(false));
-    let mark = Arc::clone(&broken);
-    tokio::spawn(async move {
-        while let Some(PendingAppend { id, answer }) = queue.recv().await {
-            let answer = match answer.await {
-                Ok(ack) => {
-                    let ok = ack.into();
-                    v1::AppendStreamResponse { correlation_id: id, outcome: Some(Outcome::Ok(ok)) }
-                }
-                Err(error) => {
-                    let failure = Failure::new(&error, shared.opened());
-                    if failure.breaks_order() {
-                        mark.store(true, Ordering::Release);
-                    }
-                    failed(id, failure)
-                }
-            };
-            // Fails only if the client has disconnected.
-            let _ = answers.send(Ok(answer)).await;
-        }
-    });
+    tokio::spawn(answer_in_order(shared, queue, Arc::clone(&broken), answers));
     AnswerQueue { pending, broken }
+}
+
+/// Awaits the appends of a queue one at a time, and sends their answers. Ends after the reader, with the last answer.
+async fn answer_in_order(
+    shared: Shared,
+    mut queue: mpsc::Receiver<PendingAppend>,
+    broken: Arc<AtomicBool>,
+    answers: Answers,
+) {
+    while let Some(PendingAppend { id, answer }) = queue.recv().await {
+        let answer = match answer.await {
+            Ok(ack) => v1::AppendStreamResponse { correlation_id: id, outcome: Some(Outcome::Ok(ack.into())) },
+            Err(error) => {
+                let failure = Failure::new(&error, shared.opened());
+                if failure.breaks_order() {
+                    broken.store(true, Ordering::Release);
+                }
+                failed(id, failure)
+            }
+        };
+
+        // Fails only if the client has disconnected.
+        let _ = answers.send(Ok(answer)).await;
+    }
 }
 
 fn failed(id: u64, failure: Failure) -> v1::AppendStreamResponse {

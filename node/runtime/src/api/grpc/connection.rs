@@ -1,7 +1,7 @@
 //! The connections of clients, as tonic takes them.
 //!
-//! The server of HTTP/2 turns all that it can read into calls, and 13 bytes can be one. So an anonymous connection is read
-//! one frame at a time, which lets each call count its memory first, and not at all while its client takes no answers.
+//! The HTTP/2 server turns all bytes that it can read into calls, and 13 bytes are enough for a call. So an anonymous connection is
+//! read one frame at a time, which lets each call count its memory first. It is not read at all while its client takes no answers.
 use corduroy_log::world::real::{ClientConnection, ClientListener, ClientStream};
 use futures::{Stream, TryStreamExt as _};
 use std::{
@@ -17,12 +17,12 @@ use tokio::{
 };
 use tonic::transport::server::Connected;
 
-/// Bytes before the first frame, and before the payload of each (RFC 9113).
+/// Bytes before the first frame, and before the payload of each frame (RFC 9113).
 const PREFACE_LEN: usize = 24;
 const FRAME_HEADER_LEN: usize = 9;
 /// The type of the frame that begins a call.
 const HEADERS: u8 = 1;
-/// Pause before each call but the first. To yield is not enough here: after a new call the server reads again at once.
+/// Pause before each call but the first. Yielding is not enough: after a new call the server reads again at once.
 const CALL_PAUSE: Duration = Duration::from_millis(1);
 
 /// A connection whose requests have its [`ClientConnection`] in their extensions.
@@ -59,6 +59,7 @@ impl Connection {
         let mut part = ReadBuf::new(buffer.initialize_unfilled_to(wanted.min(buffer.remaining())));
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut part))?;
         let read = part.filled().len();
+
         if self.payload > 0 {
             self.payload -= read;
         } else {
@@ -70,11 +71,13 @@ impl Connection {
                 self.header.clear();
             }
         }
+
         self.must_yield = self.payload == 0 && self.header.is_empty();
         buffer.advance(read);
         Poll::Ready(Ok(()))
     }
 
+    /// Records whether a write is blocked. When it no longer is, wakes the task, so that reading continues.
     fn note_write<T>(&mut self, cx: &Context<'_>, result: Poll<T>) -> Poll<T> {
         if mem::replace(&mut self.is_write_blocked, result.is_pending()) && result.is_ready() {
             cx.waker().wake_by_ref();
@@ -99,6 +102,7 @@ impl AsyncRead for Connection {
         if self.client.is_closed() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
+
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(cx));
             self.pause = None;
@@ -107,6 +111,7 @@ impl AsyncRead for Connection {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         if self.is_write_blocked { Poll::Pending } else { self.poll_frame(cx, buffer) }
     }
 }

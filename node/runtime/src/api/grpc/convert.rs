@@ -6,11 +6,12 @@ use corduroy_proto::v1::{self, append_request};
 
 /// Total bytes of all keys, values and headers.
 pub fn stored_bytes(records: &[v1::StoredRecord]) -> u64 {
-    let size = |record: &v1::StoredRecord| {
-        let headers: usize = record.headers.iter().map(|header| header.name.len() + header.value.len()).sum();
-        (record.key.as_ref().map_or(0, Bytes::len) + headers + record.value.len()) as u64
-    };
-    records.iter().map(size).sum()
+    records.iter().map(record_bytes).sum()
+}
+
+fn record_bytes(record: &v1::StoredRecord) -> u64 {
+    let headers: usize = record.headers.iter().map(|header| header.name.len() + header.value.len()).sum();
+    (record.key.as_ref().map_or(0, Bytes::len) + headers + record.value.len()) as u64
 }
 
 /// Converts records for a reader.
@@ -33,14 +34,16 @@ pub fn append_options(
     producer: Option<v1::ProducerStamp>,
     expect: Option<append_request::Expect>,
 ) -> Result<AppendOptions, LogError> {
-    let stamp = |v1::ProducerStamp { id, epoch, sequence }| {
-        producer_id(sender, &id).map(|producer| ProducerStamp { producer, epoch, sequence, wraps: false })
-    };
     let expect = expect.map(|expect| match expect {
         append_request::Expect::ExpectedOffset(end) => Expect::End(end),
         append_request::Expect::ExpectedKey(key) => Expect::LastOfKey(key.last_offset),
     });
-    Ok(AppendOptions { producer: producer.map(stamp).transpose()?, expect })
+    Ok(AppendOptions { producer: producer.map(|stamp| producer_stamp(sender, stamp)).transpose()?, expect })
+}
+
+fn producer_stamp(sender: &Principal, stamp: v1::ProducerStamp) -> Result<ProducerStamp, LogError> {
+    let v1::ProducerStamp { id, epoch, sequence } = stamp;
+    Ok(ProducerStamp { producer: producer_id(sender, &id)?, epoch, sequence, wraps: false })
 }
 
 /// The id in the log of a producer that has chosen these 16 bytes.

@@ -62,40 +62,65 @@ pub struct Failure {
     /// `ErrorInfo.reason`, for programs.
     pub reason: &'static str,
     message: String,
-    leader: Option<(NodeId, Option<String>)>,
-    replicas: Vec<(NodeId, Option<String>)>,
-    /// Name and value of the number that the partition has, or expects.
-    found: Option<(&'static str, u64)>,
+    leader: Option<NodeHint>,
+    replicas: Vec<NodeHint>,
+    found: Option<NamedNumber>,
     /// Number of the partition, for readers of several.
     partition: Option<u32>,
     retry_after: Option<Duration>,
 }
 
+/// A node that the client can ask instead.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct NodeHint {
+    id: NodeId,
+    /// Its gRPC address, if known.
+    grpc: Option<String>,
+}
+
+/// A number that the partition has or expects, with its name in the metadata of the status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct NamedNumber {
+    name: &'static str,
+    value: u64,
+}
+
+impl NamedNumber {
+    /// The number that an error of the log reports, if any.
+    fn of(error: &LogError) -> Option<Self> {
+        let (name, value) = match error {
+            LogError::OffsetMismatch { actual, .. } => ("actual", *actual),
+            LogError::KeyMismatch { actual, .. } => ("actual", (*actual)?),
+            LogError::Trimmed { start, .. } => ("start", *start),
+            LogError::Restored { end, .. } => ("end", *end),
+            LogError::OutOfSequence { expected, .. } => ("expected", *expected),
+            LogError::ProducerFenced { current, .. } => ("current", u64::from(*current)),
+            LogError::CursorFenced { current, .. } => ("current", *current),
+            _ => return None,
+        };
+        Some(NamedNumber { name, value })
+    }
+}
+
 impl Failure {
     /// Describes an error of the log. With `log`, the gRPC addresses of the nodes that the error names are included.
     pub fn new(error: &LogError, log: Option<&Log>) -> Self {
-        let address = |node: NodeId| (node, log.and_then(|log| entrance::grpc_address(log, node)));
         let (code, reason) = classify(error);
         let mut failure = Failure::plain(code, reason, error.to_string());
+        failure.found = NamedNumber::of(error);
+
+        let hint = |id: NodeId| NodeHint { id, grpc: log.and_then(|log| entrance::grpc_address(log, id)) };
         match error {
             LogError::NotLeader { leader, .. } => {
-                failure.leader = leader.map(address);
+                failure.leader = leader.map(hint);
                 failure.retry_after = leader.is_none().then_some(SHORT_DELAY);
             }
-            LogError::NotHosted { replicas, .. } => failure.replicas = replicas.iter().copied().map(address).collect(),
+            LogError::NotHosted { replicas, .. } => failure.replicas = replicas.iter().copied().map(hint).collect(),
             LogError::Busy { retry_after, .. } | LogError::Full { retry_after, .. } => {
                 failure.retry_after = Some(*retry_after)
             }
             LogError::Unavailable(_) => failure.retry_after = Some(SHORT_DELAY),
-            LogError::OffsetMismatch { actual, .. } => failure.found = Some(("actual", *actual)),
-            LogError::KeyMismatch { actual, .. } => failure.found = actual.map(|actual| ("actual", actual)),
-            LogError::Trimmed { start, .. } => failure.found = Some(("start", *start)),
-            LogError::Restored { partition, end, .. } => {
-                (failure.partition, failure.found) = (Some(*partition), Some(("end", *end)))
-            }
-            LogError::OutOfSequence { expected, .. } => failure.found = Some(("expected", *expected)),
-            LogError::ProducerFenced { current, .. } => failure.found = Some(("current", (*current).into())),
-            LogError::CursorFenced { current, .. } => failure.found = Some(("current", *current)),
+            LogError::Restored { partition, .. } => failure.partition = Some(*partition),
             _ => {}
         }
         failure
@@ -121,7 +146,7 @@ impl Failure {
         Failure::plain(Code::ResourceExhausted, "TOO_MANY", message)
     }
 
-    /// The error of a large message for which there is no memory, because clients delay too many others.
+    /// The error of a large message for which there is no memory, because clients delay too many other messages.
     pub fn no_message_memory() -> Self {
         let message = "too many large messages on this node wait for slow clients: try again later".to_owned();
         let failure = Failure::plain(Code::ResourceExhausted, "BUSY", message);
@@ -169,21 +194,22 @@ impl Failure {
         }
     }
 
-    /// Converts it to the status of a call.
+    /// Converts the failure to the status of a call.
     pub fn into_status(self) -> Status {
         let mut metadata = HashMap::new();
-        if let Some((leader, address)) = self.leader {
-            metadata.insert("leader".to_owned(), leader.to_string());
-            metadata.extend(address.map(|address| ("leader_grpc".to_owned(), address)));
+        if let Some(NodeHint { id, grpc }) = self.leader {
+            metadata.insert("leader".to_owned(), id.to_string());
+            metadata.extend(grpc.map(|address| ("leader_grpc".to_owned(), address)));
         }
         if !self.replicas.is_empty() {
-            let ids: Vec<String> = self.replicas.iter().map(|(id, _)| id.to_string()).collect();
-            let addresses: Vec<String> = self.replicas.into_iter().filter_map(|(_, address)| address).collect();
+            let ids: Vec<String> = self.replicas.iter().map(|replica| replica.id.to_string()).collect();
+            let addresses: Vec<String> = self.replicas.into_iter().filter_map(|replica| replica.grpc).collect();
             metadata.insert("replicas".to_owned(), ids.join(","));
             metadata.insert("replicas_grpc".to_owned(), addresses.join(","));
         }
-        metadata.extend(self.found.map(|(name, value)| (name.to_owned(), value.to_string())));
+        metadata.extend(self.found.map(|NamedNumber { name, value }| (name.to_owned(), value.to_string())));
         metadata.extend(self.partition.map(|number| ("partition".to_owned(), number.to_string())));
+
         let mut details = ErrorDetails::with_error_info(self.reason, DOMAIN, metadata);
         if self.retry_after.is_some() {
             details.set_retry_info(self.retry_after);
@@ -191,16 +217,15 @@ impl Failure {
         Status::with_error_details(self.code, self.message, details)
     }
 
-    /// Converts it to a response on an append stream.
+    /// Converts the failure to a response on an append stream.
     pub fn into_append_failure(self) -> v1::AppendFailure {
-        let (leader, address) = self.leader.map_or((None, None), |(id, address)| (Some(id), address));
         v1::AppendFailure {
             code: self.code.into(),
             message: self.message,
             reason: self.reason.to_owned(),
-            leader,
-            leader_grpc: address.unwrap_or_default(),
-            found: self.found.map(|(_, value)| value),
+            leader: self.leader.as_ref().map(|leader| leader.id),
+            leader_grpc: self.leader.and_then(|leader| leader.grpc).unwrap_or_default(),
+            found: self.found.map(|found| found.value),
             retry_after_ms: self.retry_after.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX)),
         }
     }
@@ -218,6 +243,7 @@ pub fn from_problem(problem: &Problem) -> Status {
     let (invalid, others): (Vec<_>, Vec<_>) = problem.extras().iter().partition(|(name, _)| *name == "errors");
     let metadata: HashMap<String, String> =
         others.into_iter().map(|(name, value)| (name.clone(), text(value))).collect();
+
     let mut details = ErrorDetails::with_error_info(problem.name(), DOMAIN, metadata);
     for error in invalid.into_iter().filter_map(|(_, errors)| errors.as_array()).flatten() {
         details.add_bad_request_violation(text(&error["path"]), text(&error["reason"]));
@@ -253,7 +279,7 @@ fn classify(error: &LogError) -> (Code, &'static str) {
         LogError::Trimmed { .. } => (Code::OutOfRange, "TRIMMED"),
         LogError::Restored { .. } => (Code::OutOfRange, "RESTORED"),
         LogError::Invalid(_) => (Code::InvalidArgument, "INVALID_ARGUMENT"),
-        // It may have had an effect.
+        // The request may have had an effect.
         _ => (Code::Unknown, "UNKNOWN_OUTCOME"),
     }
 }

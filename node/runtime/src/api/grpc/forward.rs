@@ -41,28 +41,28 @@ pub(super) const FORWARDED: &str = "corduroy-forwarded";
 /// The connections to other nodes.
 struct Forwarder {
     shared: Shared,
-    /// Each principal has its own, or it could use up their streams.
+    /// By node and principal. On a shared channel, one principal could use up the streams of the others.
     channels: Mutex<HashMap<(NodeId, String), Channel>>,
 }
 
 /// Forwards the calls that name another node. Their access must have been checked.
 pub(super) fn to_other_nodes(routes: Routes, shared: &Shared) -> Routes {
     let forwarder = Arc::new(Forwarder { shared: shared.clone(), channels: Mutex::default() });
-    let forward = move |mut request: Request, next: Next| {
-        let forwarder = forwarder.clone();
-        async move {
-            match forwarder.take_target(&mut request) {
-                Ok(None) => next.run(request).await,
-                Ok(Some(node)) => Box::pin(forwarder.forward(&node, request)).await.unwrap_or_else(Status::into_http),
-                Err(error) => Failure::new(&error, None).into_status().into_http(),
-            }
-        }
-    };
+    let forward = move |request: Request, next: Next| forwarder.clone().dispatch(request, next);
     routes.into_axum_router().layer(middleware::from_fn(forward)).into()
 }
 
 impl Forwarder {
-    /// The node that a call is for. `None`: this one.
+    /// Passes a call to its handler on this node, or forwards it.
+    async fn dispatch(self: Arc<Self>, mut request: Request, next: Next) -> Response {
+        match self.take_target(&mut request) {
+            Ok(None) => next.run(request).await,
+            Ok(Some(node)) => Box::pin(self.forward(&node, request)).await.unwrap_or_else(Status::into_http),
+            Err(error) => Failure::new(&error, None).into_status().into_http(),
+        }
+    }
+
+    /// Removes the target from the metadata of a call, and returns that node. `None`: the call is for this node.
     fn take_target(&self, request: &mut Request) -> Result<Option<NodeAddress>, LogError> {
         let Some(address) = request.headers_mut().remove(FORWARD_TO) else { return Ok(None) };
         let principal = request.extensions().get::<Principal>();
@@ -70,6 +70,7 @@ impl Forwarder {
         if self.shared.guard().is_on() && principal.is_none_or(|principal| principal.name().is_empty()) {
             return Ok(None);
         }
+
         // A node may have the address of the one that it replaces.
         let node = self.shared.log()?.nodes().into_iter().rfind(|node| address == node.grpc);
         let node = node.ok_or_else(|| LogError::Unavailable(format!("no node has the address {address:?}")))?;
@@ -83,11 +84,13 @@ impl Forwarder {
             let why = format!("node {} cannot reach {}: {error}", self.shared.node(), node.grpc);
             Failure::new(&LogError::Unavailable(why), None).into_status()
         })?;
+
         let response = channel.oneshot(request.map(tonic::body::Body::new)).await.map_err(|error| {
             // The address or the cluster key may have changed.
             self.channels().remove(&key);
             lost(&error)
         })?;
+
         let shared = self.shared.clone();
         Ok(response.map(|body| {
             let frames = BodyStream::new(body).take_until(async move { shared.stopping().await });
@@ -105,6 +108,7 @@ impl Forwarder {
         if let Some(channel) = self.channels().get(key) {
             return Ok(channel.clone());
         }
+
         let tls = self.shared.guard().cluster_key().map(|key| ClientTls::new(&key.credentials(Addresses::default())));
         let connector = Connector::new(tls.transpose()?, Protocol::Grpc, TIMEOUT);
         let endpoint = Endpoint::from_shared(format!("http://{}", node.grpc))?
@@ -112,6 +116,7 @@ impl Forwarder {
             .initial_connection_window_size(STREAM_WINDOW * super::STREAMS)
             .http2_keep_alive_interval(TIMEOUT)
             .keep_alive_timeout(TIMEOUT);
+
         let channel = endpoint.connect_with_connector(connector).await?;
         self.channels().insert(key.clone(), channel.clone());
         Ok(channel)

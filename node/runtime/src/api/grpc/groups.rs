@@ -24,6 +24,7 @@ impl groups_server::Groups for GroupsApi {
         let group = request.group.clone();
         caller.require_for(Right::Cursor(consumer_of(&group)), &group)?;
         request.topics.iter().try_for_each(|topic| caller.require_for(Right::Read(topic), &group))?;
+
         let answer = async {
             let groups = self.0.registry().groups()?;
             let member = Member { host: caller.host(), ..member(&groups.log, &request)? };
@@ -37,6 +38,7 @@ impl groups_server::Groups for GroupsApi {
                 })
                 .await
         };
+
         let error = match answer.await {
             Ok(answer) => return Ok(Response::new(answer.heartbeat.unwrap_or_default())),
             Err(GroupError::Log(error)) => error,
@@ -46,23 +48,21 @@ impl groups_server::Groups for GroupsApi {
     }
 }
 
+/// Checks a heartbeat, and returns the member that it describes.
 fn member(log: &Log, request: &HeartbeatRequest) -> Result<Member, LogError> {
-    let require = |holds: bool, rule: &str| if holds { Ok(()) } else { Err(LogError::Invalid(rule.into())) };
     let HeartbeatRequest { member: id, client, topics, session_timeout_ms, .. } = request;
     require((1..=64).contains(&id.len()), "the id of a member must have 1 to 64 bytes")?;
     require(client.len() <= 255, "the name of a client can have at most 255 bytes")?;
     require((1000..=1_800_000).contains(session_timeout_ms), "the session timeout must be from 1 s to 30 min")?;
     require(topics.len() <= 1000, "a member can read at most 1000 topics")?;
-    let subscription = |name: &String| {
-        let topic = entrance::check_cursors(name).and_then(|()| log.find_topic(name))?;
-        Ok(Subscription { topic: topic.name, topic_id: topic.id, partitions: topic.partitions.len() as u32 })
-    };
+
     let subscriptions: Vec<_> =
-        BTreeSet::from_iter(topics).into_iter().map(subscription).collect::<Result<_, LogError>>()?;
+        BTreeSet::from_iter(topics).into_iter().map(|name| subscription(log, name)).collect::<Result<_, LogError>>()?;
     require(
         subscriptions.iter().map(|topic| topic.partitions).sum::<u32>() <= MAX_PARTITIONS,
         "a member can read at most 16384 partitions",
     )?;
+
     Ok(Member {
         id: id.clone(),
         client: client.clone(),
@@ -70,4 +70,15 @@ fn member(log: &Log, request: &HeartbeatRequest) -> Result<Member, LogError> {
         subscriptions,
         ..Member::default()
     })
+}
+
+fn subscription(log: &Log, name: &str) -> Result<Subscription, LogError> {
+    entrance::check_cursors(name)?;
+    let topic = log.find_topic(name)?;
+    Ok(Subscription { topic: topic.name, topic_id: topic.id, partitions: topic.partitions.len() as u32 })
+}
+
+/// Refuses a request that breaks a rule. The rule is the text of the error.
+fn require(holds: bool, rule: &str) -> Result<(), LogError> {
+    if holds { Ok(()) } else { Err(LogError::Invalid(rule.into())) }
 }

@@ -25,8 +25,8 @@ pub(super) const DEFAULT_PAGE: u64 = 1 << 20;
 /// Largest page in bytes. [`message_size`] has the exact limit of a response.
 pub(super) const MAX_PAGE: u64 = 4 << 20;
 
-/// A request that is larger when it is decoded has some 200,000 records or headers, and has blocked a thread for long. Its
-/// sender has to pause for about ten times as long.
+/// A request whose decoded size exceeds this has some 200,000 records or headers, and decoding it has blocked a thread. Its
+/// sender has to pause for about ten times as long as the decoding took.
 const COSTLY_BYTES: usize = 16 << 20;
 const PAUSE_PER_MIB: Duration = Duration::from_millis(10);
 
@@ -67,15 +67,16 @@ impl LogApi {
     fn check_position(
         &self,
         caller: &Caller,
-        partition: (&str, u32),
+        topic: &str,
+        partition: u32,
         offset: u64,
         stored: History,
     ) -> Result<u64, Status> {
-        let checked = caller.entrance().check_position(partition, offset, stored);
-        checked.map(|(_, restore_id)| restore_id).map_err(|error| self.refusal(&error))
+        let checked = caller.entrance().check_position(topic, partition, offset, stored);
+        checked.map(|current| current.restore_id).map_err(|error| self.refusal(&error))
     }
 
-    /// Refuses a change of a cursor that has come through another node without an identity. It may have waited there for any time.
+    /// Refuses a change of a cursor that has come through another node without a stamp. The change may have waited there for any time.
     fn check_forwarded<T>(&self, request: &Request<T>, stamp: Option<&v1::CallStamp>) -> Result<(), Status> {
         if stamp.is_none() && request.metadata().contains_key(super::forward::FORWARDED) {
             let why =
@@ -127,7 +128,7 @@ pub(super) struct RoutedAppend {
 }
 
 /// Finds the partition of an append, and refuses requests that no partition would accept, or whose sender may not write
-/// the topic. The topic name is checked first: after any other error it is valid, and so a short one.
+/// the topic. The topic name is checked first, so after any other error the name is valid, and therefore short.
 pub(super) fn route_append(
     shared: &Shared,
     caller: &Caller,
@@ -140,15 +141,18 @@ pub(super) fn route_append(
     if bytes > COSTLY_BYTES && !sender.is_empty() {
         shared.backlog().suspend(&sender, PAUSE_PER_MIB * (bytes >> 20) as u32);
     }
+
     caller.entrance().check_append(&request.topic).map_err(|error| Failure::of_request(&error, shared.opened()))?;
     find_partition(shared, caller, request, memory.ok_or_else(Failure::no_message_memory)?).map_err(failure)
 }
 
-/// Memory of a request. That of an empty record is 44 times its size on the wire.
+/// Memory of a decoded request. An empty record takes 44 times its size on the wire.
 fn decoded_bytes(request: &v1::AppendRequest) -> usize {
-    let content =
-        |record: &v1::Record| record.headers.capacity() * size_of::<corduroy_proto::Header>() + record.size() as usize;
-    request.records.iter().map(|record| size_of::<v1::Record>() + content(record)).sum()
+    request.records.iter().map(decoded_record_bytes).sum()
+}
+
+fn decoded_record_bytes(record: &v1::Record) -> usize {
+    size_of::<v1::Record>() + record.headers.capacity() * size_of::<corduroy_proto::Header>() + record.size() as usize
 }
 
 fn find_partition(
@@ -161,6 +165,7 @@ fn find_partition(
     if records.is_empty() {
         return Err(LogError::Invalid("an append needs at least one record".into()));
     }
+
     let options = convert::append_options(&caller.principal, producer, expect)?;
     let (number, partition) = entrance::to_append(shared.log()?, &topic, partition, &records)?;
     Ok(RoutedAppend { number, partition, records, options, memory })
@@ -192,17 +197,20 @@ impl log_server::Log for LogApi {
         let partition = self.partition(&caller, &request.topic, request.partition)?;
         let restore_id = self.check_position(
             &caller,
-            (&request.topic, request.partition),
+            &request.topic,
+            request.partition,
             request.offset,
             history(request.topic_id, request.restore_id),
         )?;
+
         let max_bytes = request.max_bytes.unwrap_or(DEFAULT_PAGE).min(MAX_PAGE);
         let max_records = request.max_records.unwrap_or(u32::MAX);
         let consistency = Consistency::from_wire(request.consistency, request.session_offset);
         let page = partition.read(request.offset, max_bytes, max_records, consistency).await;
         let page = page.map_err(|error| self.status(&error))?;
+
         let mut records = convert::stored_records(page.records);
-        // The client continues after the last record of the response, so it requests these again.
+        // The client continues after the last record of the response, so it requests the excess records again.
         drop(message_size::split_off_excess(&mut records));
         self.shared.metrics().sent(records.len() as u64, convert::stored_bytes(&records));
         Ok(Response::new(v1::ReadResponse {
@@ -224,13 +232,16 @@ impl log_server::Log for LogApi {
         let (mut caller, mut requests) = self.split(request)?;
         let start = subscribe::first(&mut requests).await?;
         caller.renew()?;
+
         let partition = self.partition(&caller, &start.topic, start.partition)?;
         let restore_id = self.check_position(
             &caller,
-            (&start.topic, start.partition),
+            &start.topic,
+            start.partition,
             start.offset,
             history(start.topic_id, start.restore_id),
         )?;
+
         let responses = subscribe::serve(self.shared.clone(), caller, partition, start, requests, memory);
         Ok(Response::new(responses.map_ok(move |response| v1::SubscribeResponse { restore_id, ..response }).boxed()))
     }
@@ -278,7 +289,8 @@ impl log_server::Log for LogApi {
         let (caller, request) = self.split(request)?;
         let partition = self.partition(&caller, &request.topic, request.partition)?;
         let consistency = Consistency::from_wire(request.consistency, request.session_offset);
-        let restore_id = self.check_position(&caller, (&request.topic, request.partition), 0, History::default())?;
+        let restore_id = self.check_position(&caller, &request.topic, request.partition, 0, History::default())?;
+
         let cursor = partition.cursor(&request.name, consistency).await.map_err(|error| self.status(&error))?;
         let cursor = cursor.map(|cursor| cursor.to_wire(request.name));
         Ok(Response::new(v1::FetchCursorResponse { cursor, topic_id: partition.id().topic(), restore_id }))
@@ -292,6 +304,7 @@ impl log_server::Log for LogApi {
         let partition = self.partition(&caller, &request.topic, request.partition)?;
         let consistency = Consistency::from_wire(request.consistency, request.session_offset);
         let cursors = partition.cursors(consistency).await.map_err(|error| self.status(&error))?;
+
         let cursors = cursors.into_iter().filter(|(name, _)| *name > request.after);
         let mut cursors: Vec<v1::Cursor> = cursors.map(|(name, cursor)| cursor.to_wire(name)).collect();
         let more = !message_size::split_off_excess(&mut cursors).is_empty();
@@ -320,16 +333,19 @@ impl log_server::Log for LogApi {
         caller.entrance().check_offsets(&request.topic).map_err(|error| self.refusal(&error))?;
         let partition =
             self.log()?.partition(&request.topic, request.partition).map_err(|error| self.status(&error))?;
+
         let bounds = partition.offsets(Consistency::from_wire(request.consistency, request.session_offset)).await;
         let kept = bounds.map_err(|error| self.status(&error))?;
         Ok(Response::new(v1::OffsetsResponse { start_offset: kept.start, end_offset: kept.end }))
     }
 
     async fn metadata(&self, request: Request<v1::MetadataRequest>) -> Result<Response<v1::MetadataResponse>, Status> {
-        let (log, (caller, v1::MetadataRequest { topic })) = (self.log()?, self.split(request)?);
+        let log = self.log()?;
+        let (caller, v1::MetadataRequest { topic }) = self.split(request)?;
         if !topic.is_empty() {
             caller.require_read_or_write(&topic)?;
         }
+
         let partitions = if topic.is_empty() { Vec::new() } else { self.routes(log, &topic)? };
         let nodes = log.nodes().into_iter().map(|node| v1::Endpoint { id: node.id, grpc: node.grpc }).collect();
         let batch_bytes = self.shared.config().log.limits.batch_bytes;
@@ -345,6 +361,7 @@ impl LogApi {
             _ => log.find_topic(name).map(|topic| topic.partitions),
         };
         let replicas = replicas.map_err(|error| self.status(&error))?;
+
         let route = |(partition, replicas)| {
             let Leadership { leader, term, .. } = log.leadership(name, partition).unwrap_or_default();
             v1::PartitionMetadata { partition, leader, replicas, term }

@@ -29,6 +29,7 @@ pub(super) async fn read_key(
     let max_records = request.max_records.unwrap_or(u32::MAX);
     let consistency = Consistency::from_wire(request.consistency, request.session_offset);
     let page = partition.read_key(&request.key, request.offset, max_bytes, max_records, consistency).await?;
+
     let response = encode_page(page);
     metrics.sent(response.records.len() as u64, convert::stored_bytes(&response.records));
     Ok(response)

@@ -11,7 +11,7 @@
 //!
 //! A call that does not read on has a *backlog*: what HTTP/2 may have received for it, and the append that it has decoded.
 //!
-//! Each principal gets only a share of the memory, and of the calls. Anonymous calls have a memory of their own.
+//! Each principal gets only a share of the memory, and of the calls. Anonymous calls have a separate pool.
 use super::{STREAM_WINDOW, failure::Failure};
 use crate::security::{
     access::{NotSignedIn, Principal, Quota, QuotaPermit},
@@ -55,7 +55,7 @@ const DELAY: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 struct MemoryPool {
     quota: Quota,
-    /// Whose share is used.
+    /// The principal whose share is used.
     principal: Arc<str>,
     allowed_delay: Duration,
 }
@@ -91,6 +91,7 @@ fn limit_to(routes: Routes, backlog: Quota, requests: MemoryPool, responses: Mem
         let mut request = Request::from_parts(parts, body);
         let [requests, responses] = [&requests, &responses].map(|pool| pool.of(&principal));
         let backlog = backlog.clone();
+
         async move {
             if request.extensions().get::<AnonymousRequest>().is_some() {
                 return next.run(request).await;
@@ -98,6 +99,7 @@ fn limit_to(routes: Routes, backlog: Quota, requests: MemoryPool, responses: Mem
             let Some(call) = call else {
                 return Failure::not_signed_in(NotSignedIn::OverQuota).into_status().into_http();
             };
+
             let connection = request.extensions().get::<ClientConnection>().cloned().unwrap_or_default();
             let memory = ResponseMemory { pool: responses, connection: connection.clone(), queued: Arc::default() };
             request.extensions_mut().insert(memory.clone());
@@ -113,7 +115,7 @@ impl MemoryPool {
         MemoryPool { quota: Quota::new(size), principal: "".into(), allowed_delay }
     }
 
-    /// The same memory, for another principal.
+    /// The same pool, for another principal.
     fn of(&self, principal: &Arc<str>) -> Self {
         MemoryPool { principal: principal.clone(), ..self.clone() }
     }
@@ -123,6 +125,7 @@ impl MemoryPool {
         let bytes = u32::try_from(bytes).unwrap_or(LARGEST).min(LARGEST);
         let permit = self.quota.take(&self.principal, bytes as usize);
         let permit = permit.ok_or_else(|| Failure::no_message_memory().into_status())?;
+
         let (in_use, dropped) = oneshot::channel();
         tokio::spawn(self.clone().watch(dropped, connection.clone()));
         Ok(Reservation { _bytes: permit, _in_use: in_use })
@@ -132,7 +135,7 @@ impl MemoryPool {
     async fn watch(self, mut dropped: oneshot::Receiver<Infallible>, connection: ClientConnection) {
         let mut pause = self.allowed_delay;
         while timeout(pause, &mut dropped).await.is_err() {
-            // With less, the largest messages may soon be refused.
+            // With less free memory than this, the largest messages may soon be refused.
             if self.quota.take(&self.principal, self.quota.limit() / 16).is_none() {
                 tracing::debug!("closed a connection whose client delays large messages");
                 return connection.close();
@@ -171,7 +174,7 @@ struct RequestBody {
     /// Memory of the current message.
     reserved: Option<Reservation>,
     backlog: Quota,
-    /// Memory for what can arrive until the handler waits for more.
+    /// Memory for the HTTP/2 window: the bytes that can arrive while the handler does not read.
     window: Option<QuotaPermit>,
 }
 
@@ -184,6 +187,7 @@ impl RequestBody {
     fn receive(&mut self, mut data: &[u8]) -> Result<(), Status> {
         let window = self.window.take().or_else(|| self.backlog.take(&self.pool.principal, STREAM_WINDOW as usize));
         self.window = Some(window.ok_or_else(|| Failure::no_message_memory().into_status())?);
+
         while !data.is_empty() {
             let wanted = if self.missing > 0 { self.missing } else { 5 - self.prefix.len() };
             let (part, rest) = data.split_at(wanted.min(data.len()));
@@ -192,6 +196,7 @@ impl RequestBody {
                 self.missing -= part.len();
                 continue;
             }
+
             self.reserved = None;
             self.prefix.extend_from_slice(part);
             if let [_, a, b, c, d] = self.prefix[..] {
@@ -199,6 +204,7 @@ impl RequestBody {
                 self.prefix.clear();
             }
         }
+
         if self.missing == 0 {
             self.reserved = None;
         } else if self.reserved.is_none() {
@@ -233,7 +239,7 @@ impl HttpBody for RequestBody {
     }
 }
 
-/// The body of a response. The HTTP/2 server takes the next bytes even if the client does not, so they keep their
+/// The body of a response. The HTTP/2 server takes the next bytes even if the client does not, so the bytes keep their
 /// memory until they are sent.
 struct ResponseBody {
     body: Body,

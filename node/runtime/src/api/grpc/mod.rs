@@ -79,6 +79,17 @@ pub(crate) struct OwnServices {
     pub(crate) methods: Vec<(&'static str, MethodAccess)>,
 }
 
+/// Why a gRPC server has ended before its node.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ServeError {
+    /// A set of descriptors is invalid, so the server has not started.
+    #[error("reflection: {0}")]
+    Reflection(#[from] tonic_reflection::server::Error),
+    /// The server of a port has failed.
+    #[error("{port}: {source}")]
+    Transport { port: &'static str, source: tonic::transport::Error },
+}
+
 /// Serves the Log, Groups and Aggregates services, health, reflection and the services of the program until the node stops.
 pub(crate) async fn serve_clients<H>(
     listener: TcpListener,
@@ -86,7 +97,7 @@ pub(crate) async fn serve_clients<H>(
     calls: GrpcCalls,
     own: OwnServices,
     health: tonic_health::pb::health_server::HealthServer<H>,
-) -> Result<(), String>
+) -> Result<(), ServeError>
 where
     H: tonic_health::pb::health_server::Health,
 {
@@ -98,24 +109,25 @@ where
     let aggregates = AggregatesServer::new(calls).max_decoding_message_size(MAX_REQUEST);
     let health = health.max_decoding_message_size(HEALTH_REQUEST);
     let routes = routes.routes().add_service(service).add_service(aggregates).add_service(health);
+
     let routes = forward::to_other_nodes(routes, &shared);
     let routes = access::check(
         message_memory::limit(add_reflection(routes, &own.descriptors)?, shared.backlog()),
         &shared,
         own.methods,
     );
-    serve(listener, shared, routes).await.map_err(|error| format!("gRPC: {error}"))
+    serve(listener, shared, routes).await.map_err(|source| ServeError::Transport { port: "gRPC", source })
 }
 
 /// Serves the Admin service and reflection until the node stops.
-pub(crate) async fn serve_operators(listener: TcpListener, shared: Shared) -> Result<(), String> {
+pub(crate) async fn serve_operators(listener: TcpListener, shared: Shared) -> Result<(), ServeError> {
     let service = AdminServer::new(admin::AdminApi::new(shared.clone()));
     let routes = access::check(
         message_memory::limit(add_reflection(Routes::new(service), &[])?, shared.backlog()),
         &shared,
         Vec::new(),
     );
-    serve(listener, shared, routes).await.map_err(|error| format!("admin: {error}"))
+    serve(listener, shared, routes).await.map_err(|source| ServeError::Transport { port: "admin", source })
 }
 
 /// Serves routes until the node stops, with TLS if the node has a cluster key.
@@ -133,7 +145,7 @@ pub(crate) async fn report_health(health: &HealthReporter, ready: bool) {
     }
 }
 
-/// `keepalive`: see [`KEEPALIVE`].
+/// Creates a server with the HTTP/2 limits of a node. `keepalive`: see [`KEEPALIVE`].
 fn server(keepalive: Duration) -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
@@ -145,12 +157,12 @@ fn server(keepalive: Duration) -> Server {
 }
 
 /// Adds server reflection in both versions: many tools know only `v1alpha`.
-fn add_reflection(routes: Routes, own: &[&'static [u8]]) -> Result<Routes, String> {
+fn add_reflection(routes: Routes, own: &[&'static [u8]]) -> Result<Routes, ServeError> {
     use tonic_reflection::server::Builder;
     let sets = [&[corduroy_proto::FILE_DESCRIPTOR_SET, tonic_health::pb::FILE_DESCRIPTOR_SET], own].concat();
     let builder = || sets.iter().copied().fold(Builder::configure(), Builder::register_encoded_file_descriptor_set);
-    let failed = |error: tonic_reflection::server::Error| format!("reflection: {error}");
-    let v1 = builder().build_v1().map_err(failed)?;
-    let v1alpha = builder().build_v1alpha().map_err(failed)?;
+
+    let v1 = builder().build_v1()?;
+    let v1alpha = builder().build_v1alpha()?;
     Ok(routes.add_service(v1).add_service(v1alpha))
 }

@@ -49,13 +49,8 @@ pub(super) fn serve(
     let credit = 0_i64.saturating_add_unsigned(start.credit_bytes);
     let task = SubscriptionTask { shared, caller, partition, requests, answers, credit, memory: memory.clone() };
     tokio::spawn(task.run(start));
-    let take = move |answer: Result<QueuedResponse, Status>| {
-        answer.map(|(response, reservation)| {
-            memory.keep(reservation);
-            response
-        })
-    };
-    ReceiverStream::new(outgoing).map(take).boxed()
+
+    ReceiverStream::new(outgoing).map(move |answer| answer.map(|queued| queued.dequeue(&memory))).boxed()
 }
 
 /// Serves one subscription.
@@ -72,7 +67,18 @@ struct SubscriptionTask {
 }
 
 /// A response that waits for the connection, with its memory.
-type QueuedResponse = (v1::SubscribeResponse, Option<Reservation>);
+struct QueuedResponse {
+    response: v1::SubscribeResponse,
+    reservation: Option<Reservation>,
+}
+
+impl QueuedResponse {
+    /// Returns the response. Its memory stays reserved until the client has taken it.
+    fn dequeue(self, memory: &ResponseMemory) -> v1::SubscribeResponse {
+        memory.keep(self.reservation);
+        self.response
+    }
+}
 
 /// One answer, with its number of records for the metrics.
 struct Answer {
@@ -80,12 +86,24 @@ struct Answer {
     records: u64,
 }
 
-/// An answer and its memory, or the reason why there is none.
-type ReservedAnswer = (Answer, Result<Option<Reservation>, Status>);
+/// An answer with its memory.
+struct ReservedAnswer {
+    answer: Answer,
+    /// `Ok(None)`: the answer is too small to be counted. `Err`: there is no memory.
+    reservation: Result<Option<Reservation>, Status>,
+}
+
+impl ReservedAnswer {
+    fn new(answer: Answer, memory: &ResponseMemory) -> Self {
+        let reservation = memory.reserve(answer.response.used_bytes);
+        ReservedAnswer { answer, reservation }
+    }
+}
 
 impl SubscriptionTask {
     async fn run(mut self, start: v1::SubscribeStart) {
         self.shared.metrics().subscriptions.increment(1.0);
+
         let from = start.offset;
         let memory = self.memory.clone();
         let outcome = if start.batches {
@@ -96,6 +114,7 @@ impl SubscriptionTask {
             let records = self.partition.subscribe(from, ANSWER_BYTES);
             self.feed(records.flat_map(move |records| one_by_one(records.map(encode_records), &memory))).await
         };
+
         if let Err(status) = outcome {
             // Fails only if the client has disconnected.
             let _ = self.answers.send(Err(status)).await;
@@ -103,6 +122,7 @@ impl SubscriptionTask {
         self.shared.metrics().subscriptions.decrement(1.0);
     }
 
+    /// Sends the answers of `source` while there is credit, until the subscription ends.
     async fn feed(
         &mut self,
         mut source: impl Stream<Item = Result<ReservedAnswer, LogError>> + Unpin,
@@ -114,6 +134,7 @@ impl SubscriptionTask {
         let log = shared.log().map_err(|error| self.status(&error))?;
         let access_lost = caller.access_lost(log, &topic);
         tokio::pin!(stopping, access_lost);
+
         loop {
             tokio::select! {
                 request = self.requests.message() => match request? {
@@ -123,7 +144,7 @@ impl SubscriptionTask {
                 answer = source.next(), if self.credit > 0 => match answer {
                     None => return Err(self.status(&LogError::Stopped("the partition was closed".into()))),
                     Some(Err(error)) => return Err(self.status(&error)),
-                    Some(Ok((answer, reservation))) => if self.send(answer, reservation?).await.is_err() {
+                    Some(Ok(reserved)) => if self.send(reserved.answer, reserved.reservation?).await.is_err() {
                         return Ok(());
                     },
                 },
@@ -148,17 +169,18 @@ impl SubscriptionTask {
         }
     }
 
-    /// Fails only if the client has disconnected.
+    /// Queues an answer, and deducts its bytes from the credit. Fails only if the client has disconnected.
     async fn send(&mut self, answer: Answer, reservation: Option<Reservation>) -> Result<(), ()> {
         let Answer { mut response, records } = answer;
         self.credit = self.credit.saturating_sub_unsigned(response.used_bytes);
         response.end_offset = self.partition.applied_offset();
         response.topic_id = self.partition.id().topic();
         self.shared.metrics().sent(records, response.used_bytes);
+
         // While memory is scarce, an answer waits until the queue is empty.
         let places = if self.memory.is_scarce() { ANSWERS } else { 1 };
         let mut reserved = self.answers.reserve_many(places).await.map_err(|_| ())?;
-        reserved.next().expect("at least one was reserved").send(Ok((response, reservation)));
+        reserved.next().expect("at least one was reserved").send(Ok(QueuedResponse { response, reservation }));
         Ok(())
     }
 
@@ -172,12 +194,8 @@ fn one_by_one(
     answers: Result<Vec<Answer>, LogError>,
     memory: &ResponseMemory,
 ) -> impl Stream<Item = Result<ReservedAnswer, LogError>> + use<> {
-    let reserve = |answer: Answer| {
-        let reservation = memory.reserve(answer.response.used_bytes);
-        Ok((answer, reservation))
-    };
     let answers: Vec<Result<ReservedAnswer, LogError>> = match answers {
-        Ok(answers) => answers.into_iter().map(reserve).collect(),
+        Ok(answers) => answers.into_iter().map(|answer| Ok(ReservedAnswer::new(answer, memory))).collect(),
         Err(error) => vec![Err(error)],
     };
     stream::iter(answers)

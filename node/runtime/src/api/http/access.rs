@@ -16,7 +16,7 @@ use super::{
 use crate::{
     api::shared::Shared,
     security::{
-        access::{NotSignedIn, Principal, Right},
+        access::{NotSignedIn, Principal, QuotaPermit, Right},
         audit::{self, Outcome},
         authentication::{
             self, RequestAudit,
@@ -25,7 +25,7 @@ use crate::{
     },
 };
 use axum::{
-    body::HttpBody as _,
+    body::{Body, HttpBody as _},
     extract::{ConnectInfo, FromRequestParts as _, RawPathParams, Request},
     http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts},
     middleware::Next,
@@ -51,7 +51,8 @@ pub(crate) struct SessionFormToken(pub(crate) Hash);
 #[derive(Clone, Copy)]
 pub(crate) struct AccessQuery;
 
-/// Counts a request as anonymous until it is authenticated. The one before it may have had another sender, behind a proxy.
+/// Counts a request as anonymous until it is authenticated. Behind a proxy, the previous request of its
+/// connection may have had another sender.
 pub(crate) async fn count_anonymous(request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     let connection = parts.extensions.get::<ClientConnection>().cloned().unwrap_or_default();
@@ -60,22 +61,25 @@ pub(crate) async fn count_anonymous(request: Request, next: Next) -> Response {
     let Some(anonymous) = AnonymousRequest::begin(&connection, &parts) else {
         return Problem::new(ProblemKind::OVERLOADED, anonymous::no_memory().message()).into_response();
     };
+
     if was_anonymous {
-        // Otherwise pipelined requests keep their thread. Not after the handler: a response counts only once it is sent.
+        // Without a yield, pipelined requests would keep their thread. The yield comes before the handler, because
+        // a response counts only once it is sent.
         tokio::task::yield_now().await;
     }
     let response = next.run(Request::from_parts(parts, anonymous.count_request(body))).await;
     if connection.is_signed_in() { response } else { response.map(|body| anonymous.count_response(body)) }
 }
 
-/// Adds the principal to a request, or the reason why there is none. A request from within this process keeps its own.
+/// Adds the principal to a request, or the reason why there is none. A request from within this process keeps its principal.
 ///
-/// A browser sends its session with the requests of other pages, too. It counts only if `accepts_session` is set, and
+/// A browser sends its session with the requests of other pages, too. The session counts only if `accepts_session` is set, and
 /// never for a page of another origin.
 pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_session: bool) -> Request {
     let accepts_session =
         accepts_session && !origin::is_cross_origin(&request, shared.guard().uses_https(request.headers()));
     let (mut parts, mut body) = request.into_parts();
+
     if parts.extensions.get::<Principal>().is_none() && parts.extensions.get::<NotSignedIn>().is_none() {
         let found = match accepts_session {
             true => authentication::authenticate(shared.guard(), &parts.headers).await,
@@ -83,14 +87,7 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
                 authentication::authenticate_token(shared.guard(), authentication::bearer_token(&parts.headers)).await
             }
         };
-        let admit = |principal| {
-            let principal = anonymous::sign_in(&parts.extensions, principal)?;
-            let bytes = body.size_hint().upper().map_or(MAX_BODY, |bytes| bytes.min(MAX_BODY as u64) as usize);
-            let take = || shared.http_bodies().take(&principal.name().into(), bytes).ok_or(NotSignedIn::OverQuota);
-            let memory = (bytes > 0).then(take).transpose()?;
-            Ok((principal, memory))
-        };
-        match found.and_then(admit) {
+        match found.and_then(|principal| admit(shared, &parts.extensions, &body, principal)) {
             Ok((principal, memory)) => {
                 body = authentication::check_late_body(shared.guard(), &principal, body, memory);
                 parts.extensions.insert(principal);
@@ -98,6 +95,7 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
             Err(reason) => _ = parts.extensions.insert(reason),
         }
     }
+
     if let Some(token) =
         shared.guard().sessions(&parts.headers).and_then(|sessions| sessions.form_token(&parts.headers))
     {
@@ -107,7 +105,22 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
     Request::from_parts(parts, body)
 }
 
-/// Sends browsers that are not signed in to the page for that, which leads back to the requested one.
+/// Counts the connection of a request for its principal, and reserves memory for the body, if there is one.
+fn admit(
+    shared: &Shared,
+    extensions: &Extensions,
+    body: &Body,
+    principal: Principal,
+) -> Result<(Principal, Option<QuotaPermit>), NotSignedIn> {
+    let principal = anonymous::sign_in(extensions, principal)?;
+
+    let bytes = body.size_hint().upper().map_or(MAX_BODY, |bytes| bytes.min(MAX_BODY as u64) as usize);
+    let take = || shared.http_bodies().take(&principal.name().into(), bytes).ok_or(NotSignedIn::OverQuota);
+    let memory = (bytes > 0).then(take).transpose()?;
+    Ok((principal, memory))
+}
+
+/// Sends browsers that are not signed in to the sign-in page, which leads back to the requested page.
 pub(crate) async fn offer_sign_in<F: Future<Output = Response>>(
     request: Request,
     serve: impl FnOnce(Request) -> F,
@@ -116,6 +129,7 @@ pub(crate) async fn offer_sign_in<F: Future<Output = Response>>(
     let is_page = request.method() == Method::GET && accepts_html(request.headers());
     let page = request.uri().path_and_query().filter(|_| is_page);
     let sign_in = page.map(|page| format!("{}?next={}", SIGN_IN, escaped(page.as_str())));
+
     let mut response = serve(request).await;
     if response.status() == StatusCode::UNAUTHORIZED {
         if let Some(sign_in) = sign_in {
@@ -147,7 +161,9 @@ pub(crate) async fn audited<F: Future<Output = Response>>(
     if let Some(audit) = &audit {
         parts.extensions.insert(audit.clone());
     }
+
     let response = serve(Request::from_parts(parts, body)).await;
+
     let outcome = match response.status().as_u16() {
         ..=399 => Outcome::Succeeded,
         401 | 403 => Outcome::Refused,
@@ -224,6 +240,7 @@ pub(crate) fn for_same_client(extensions: &Extensions) -> Extensions {
             to.insert(value.clone());
         }
     }
+
     let mut copied = Extensions::new();
     copy::<Principal>(extensions, &mut copied);
     if let Some(address) = extensions.get::<RequestAudit>().and_then(|audit| audit.event().address) {

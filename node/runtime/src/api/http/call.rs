@@ -1,7 +1,7 @@
 //! One request to the services, over HTTP or gRPC. It keeps the positions that the request has read or written, for the
 //! session token in the response.
 //!
-//! The handlers of the node use a [`Call`] directly. Those of a program get it as a [`Caller`](super::Caller), which
+//! The handlers of the node use a [`Call`] directly. The handlers of a program get it as a [`Caller`](super::Caller), which
 //! adds the types of a service and checks rights.
 //!
 //! Reads are as fresh as the client requests. Reads that are part of a change are linearizable.
@@ -47,7 +47,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
 /// How long a read waits until a service has read its sources up to the client's session token.
 const SOURCES_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often it checks that.
+/// How often the waiting read checks the progress of the service.
 const SOURCES_POLL: Duration = Duration::from_millis(20);
 
 /// What the requests of a node share.
@@ -60,12 +60,12 @@ pub(crate) struct HandlerState {
     pub(crate) values: Extensions,
     pub(crate) problems: ProblemKinds,
     pub(crate) document: Document,
-    /// By service.
+    /// The key lookups of the program, by service.
     pub(crate) key_lookups: BTreeMap<&'static str, KeyLookup>,
     pub(crate) returned: ReturnedPositions,
 }
 
-/// Returns the key of the aggregate that has a name, or this key.
+/// Takes the name or the key of an aggregate, and returns its key.
 pub(crate) type KeyLookup = Arc<dyn Fn(Call, String) -> BoxFuture<'static, Result<String, Problem>> + Send + Sync>;
 
 impl HandlerState {
@@ -118,12 +118,12 @@ struct Inner {
     service_names: OnceLock<Vec<String>>,
 }
 
-/// Hash of a request, to detect another one with the same idempotency key.
+/// Hash of a request, to detect a different request with the same idempotency key.
 #[derive(Default)]
 struct Fingerprint {
     /// Gets the body while the extractors read it.
     hasher: Mutex<Xxh3Default>,
-    /// The hash at the first command, which all others use, too.
+    /// The hash at the first command, which all later commands use, too.
     hash: OnceLock<u64>,
 }
 
@@ -322,12 +322,12 @@ impl Call {
         Ok(())
     }
 
-    /// The id of the first command that this request sends to a service. Those of the others are derived from it.
+    /// The id of the first command that this request sends to a service. The ids of later commands are derived from it.
     pub(crate) fn command_id(&self, service: &str) -> CommandId {
         self.key().id(self.principal().name(), service)
     }
 
-    /// Counts from 0.
+    /// Returns the next number of a sequence of this request, starting at 0.
     pub(super) fn next_number(&self, service: &'static str, sequence: Sequence) -> u32 {
         let mut progress = self.progress();
         let count = progress.sequences.entry((service, sequence)).or_default();

@@ -255,7 +255,7 @@ impl<S: Contract> Caller<S> {
 
 /// Partitions.
 impl<S: Contract> Caller<S> {
-    /// The numbers of the partitions that this caller uses: all of the service, or that of [`Caller::in_partition`].
+    /// The numbers of the partitions that this caller uses: all partitions of the service, or the one of [`Caller::in_partition`].
     ///
     /// # Errors
     /// `no-quorum` until the service has its topic.
@@ -304,13 +304,13 @@ impl<S> Caller<S> {
         Caller { call, scope: Scope::default(), service: PhantomData }
     }
 
-    /// Keeps the idempotency keys of this user apart from those of others, with a quota of their own. For programs that sign
+    /// Keeps the idempotency keys of this user apart from those of other users, with a separate quota. For programs that sign
     /// their users in themselves: otherwise all clients of public routes share one set of keys.
     pub fn for_user(&self, user: impl Into<String>) -> Self {
         self.with(Scope { user: Some(user.into()), ..self.scope.clone() })
     }
 
-    /// Identifies its command by a name, and not by its place in the order. For handlers that send commands concurrently,
+    /// Identifies the command of the returned caller by a name, and not by its order. For handlers that send commands concurrently,
     /// or choose them by what they read. Each name is for one command.
     pub fn for_step(&self, step: impl Into<String>) -> Self {
         self.with(Scope { step: Some(step.into()), ..self.scope.clone() })
@@ -370,7 +370,7 @@ impl<S> Caller<S> {
 }
 
 impl Scope {
-    /// The id from which those of commands and new aggregates are derived.
+    /// The id from which the ids of commands and the keys of new aggregates are derived.
     fn first_id(&self, call: &Call, service: &str) -> CommandId {
         let id = call.command_id(service);
         self.user.as_ref().map_or(id, |user| derived_id(id, &format!("user {user}")))

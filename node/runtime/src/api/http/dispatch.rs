@@ -39,7 +39,7 @@ use tower::ServiceExt as _;
 /// Response header with the id of the node that answered.
 pub(crate) const NODE: HeaderName = HeaderName::from_static("corduroy-node");
 
-/// Security policy of responses that have no own one, as the console has. The other pages of the node include their styles.
+/// Security policy of responses that set none themselves; the console sets its own. The other pages of the node have inline styles.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'none'; base-uri 'none'; \
     frame-ancestors 'none'";
 
@@ -110,7 +110,12 @@ impl Resource {
         // Without a state, axum would build the layers of an endpoint again for each request.
         let prepare = |endpoint: Endpoint| Endpoint { service: endpoint.service.with_state(()), ..endpoint };
         let endpoints = Vec::from_iter(endpoints.into_iter().map(prepare));
+
         assert!(!endpoints.is_empty(), "{place} has no endpoint");
+        let built_in = endpoints.iter().filter(|endpoint| endpoint.declared.is_built_in).count();
+        let all = endpoints.len();
+        assert!(built_in == 0 || built_in == all, "only {built_in} of the {all} endpoints of {place} are built in");
+
         Arc::new(Resource { place, endpoints, state: state.clone(), listener })
     }
 
@@ -164,7 +169,7 @@ impl Resource {
         let method = METHODS.into_iter().find(|method| *method == request.method()).unwrap_or("other");
         let route = self.place.path().unwrap_or("other");
 
-        // Probes, scrapes and the console ask all the time.
+        // Probes, scrapes and the console send requests all the time, so the routes of the node begin no traces.
         let may_begin_trace = self.place != Place::Fallback && !self.is_built_in();
         let traced = Traced::request(format_args!("{method} {route}"), request.headers(), may_begin_trace);
         let response = trace::within(traced.as_ref(), self.answer(request)).await;
@@ -277,7 +282,8 @@ impl Resource {
         } else {
             Intent::Change
         };
-        // A program that signs its clients in: one of them must not get the reply to another one that has the same key.
+
+        // If the program signs its clients in itself, one client must not get the stored reply of another that used the same key.
         let client = parts.headers.get(header::AUTHORIZATION).filter(|_| principal.name().is_empty());
 
         let call = Call::new(&self.state, principal, &parts.headers, &parts.extensions, intent)?;
@@ -292,13 +298,14 @@ impl Resource {
         if let Ok(call) = call.clone()
             && !request.body().is_end_stream()
         {
-            // Also without a key: the client can repeat the request with the generated one.
+            // The body is hashed even without a key, because the client can repeat the request with the generated key.
             let hash = move |frame: hyper::body::Frame<_>| {
                 frame.data_ref().inspect(|data: &&bytes::Bytes| call.add_to_fingerprint(&[data]));
                 frame
             };
             request = request.map(|body| Body::new(body.map_frame(hash)));
         }
+
         DefaultBodyLimit::max(MAX_BODY).apply(&mut request);
         request.extensions_mut().extend(self.state.values.clone());
         request.extensions_mut().insert(call.clone());
@@ -347,7 +354,7 @@ async fn forward(endpoint: &Endpoint, mut request: Request) -> Response {
     response
 }
 
-/// Lets a page read a refusal if it could read an answer. A CORS layer does not see a refused request, so this asks it
+/// Lets a page read a refusal if it could read an answer. A CORS layer does not see a refused request, so this asks the layer
 /// with a preflight.
 async fn add_cors_headers(endpoint: &Endpoint, mut parts: Parts, refusal: &mut Response) {
     let handles_preflights = endpoint.declared.method.as_ref().is_none_or(|method| method == Method::OPTIONS);

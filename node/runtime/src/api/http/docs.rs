@@ -31,17 +31,17 @@ pub(crate) fn routes() -> Routes {
 }
 
 async fn json(call: Call) -> Response {
-    Json(in_turn(&call).await).into_response()
+    Json(wait_for_document(&call).await).into_response()
 }
 
 async fn docs_page(call: Call, headers: HeaderMap) -> Html<String> {
     let scheme = if call.state().shared.guard().uses_https(&headers) { "https" } else { "http" };
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost:8000");
-    Html(page(in_turn(&call).await, &format!("{scheme}://{host}")))
+    Html(page(wait_for_document(&call).await, &format!("{scheme}://{host}")))
 }
 
-/// Anybody may ask for the whole document, and to write it takes a millisecond. So these requests come one by one, with pauses.
-async fn in_turn(call: &Call) -> &Value {
+/// Anybody may request the whole document, and writing it takes a millisecond. So these requests are served one by one, with pauses.
+async fn wait_for_document(call: &Call) -> &Value {
     let document = &call.state().document;
     let _turn = document.turn.lock().await;
     tokio::time::sleep(Duration::from_millis(5)).await;
@@ -68,6 +68,7 @@ fn page(document: &Value, base_url: &str) -> String {
             by_tag.entry(text(&spec["tags"][0])).or_default().push(Operation { method, path, spec });
         }
     }
+
     let links: String = by_tag.keys().map(|tag| format!("<a href=\"#{0}\">{0}</a>", escaped(tag))).collect();
     let title = escaped(text(&document["info"]["title"]));
     let mut page = format!(
@@ -78,6 +79,7 @@ fn page(document: &Value, base_url: &str) -> String {
         escaped(text(&document["info"]["version"])),
         escaped(text(&document["info"]["description"])),
     );
+
     for (tag, operations) in by_tag {
         page.push_str(&format!("<h2 id=\"{0}\">{0}</h2>\n", escaped(tag)));
         operations.iter().for_each(|operation| page.push_str(&operation.to_html(document, base_url)));
@@ -96,14 +98,12 @@ impl Operation<'_> {
             escaped(&self.command(base_url)),
             escaped(text(&self.spec["description"])),
         );
+
         let parameters = self.spec["parameters"].as_array().into_iter().flatten();
-        let row = |parameter: &Value| {
-            let (name, description) = (text(&parameter["name"]), text(&parameter["description"]));
-            format!("<tr><td><code>{}</code></td><td>{}</td></tr>", escaped(name), escaped(description))
-        };
-        let rows: String = parameters.filter(|parameter| parameter["in"] != "path").map(row).collect();
+        let rows: String = parameters.filter(|parameter| parameter["in"] != "path").map(parameter_row).collect();
         // Writing to a String does not fail.
         let _ = writeln!(html, "<table>{rows}</table>");
+
         for (status, response) in fields(&self.spec["responses"]) {
             let _ = writeln!(html, "<p><b>{status}</b> {}</p>", describe_response(response));
             if let Some(schema) = response["content"]["application/json"].get("schema") {
@@ -122,6 +122,7 @@ impl Operation<'_> {
                 let example = example.as_str().map_or_else(|| example.to_string(), str::to_owned);
                 path.replace(&format!("{{{}}}", text(&named["name"])), &example)
             });
+
         let method = match self.method {
             "get" => String::new(),
             method => format!("-X {} ", method.to_uppercase()),
@@ -131,6 +132,13 @@ impl Operation<'_> {
             .map(|body| format!(" \\\n    --json '{body}'"));
         format!("curl {method}{base_url}{path}{}", body.unwrap_or_default())
     }
+}
+
+/// The table row that describes a parameter.
+fn parameter_row(parameter: &Value) -> String {
+    let name = escaped(text(&parameter["name"]));
+    let description = escaped(text(&parameter["description"]));
+    format!("<tr><td><code>{name}</code></td><td>{description}</td></tr>")
 }
 
 /// The description of a response. The names of problems become links to their pages.
@@ -152,6 +160,7 @@ fn outline(document: &Value, schema: &Value, within: &[&str]) -> Value {
             None => reference.rsplit('/').next().into(),
         };
     }
+
     let outline = |inner| outline(document, inner, within);
     match (&schema["properties"], &schema["items"], &schema["type"]) {
         (Value::Object(fields), ..) => fields.iter().map(|(name, field)| (name.clone(), outline(field))).collect(),

@@ -48,7 +48,7 @@ use tower::{Layer, Service};
 #[derive(Clone)]
 #[must_use]
 pub struct Endpoint<S = ()> {
-    /// Has a handler for no other method than [`Declaration::method`]. It answers those with 405.
+    /// Has a handler only for [`Declaration::method`], and answers other methods with 405.
     pub(crate) service: MethodRouter<S>,
     pub(crate) declared: Declaration,
 }
@@ -84,7 +84,7 @@ pub(crate) enum Access {
     Topic,
     /// Everybody, because the handler checks the principal itself. The console does, to show a refusal as a page.
     InHandler,
-    /// It was declared as public, and as not public. The node does not start.
+    /// The endpoint was declared as public, and as not public. The node does not start.
     Contradictory,
 }
 

@@ -102,20 +102,21 @@ pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 pub(crate) const MAX_BODY: usize = 1024 * 1024;
 
 /// Serves HTTP until the node stops.
-pub(crate) async fn serve(listener: TcpListener, shared: Shared, router: Router) -> Result<(), String> {
+pub(crate) async fn serve(listener: TcpListener, shared: Shared, router: Router) {
     let listener =
         shared.accept_clients(listener, Protocol::Http1, shared.guard().tls().filter(|_| shared.config().is_https()));
+
     let router = match shared.guard().keys.as_ref() {
         Some(_) => router.layer(middleware::from_fn(access::count_anonymous)),
         None => router,
     };
     let router = router.layer(middleware::from_fn(refuse_delayed));
+
     server::serve(listener, router, HEADER_TIMEOUT, async move { shared.stopping().await }).await;
-    Ok(())
 }
 
-/// Refuses a change that has waited behind other requests of its connection: its sender may have gone on at another node. Closes the
-/// connection, because later requests have waited in the socket, and would seem to be new.
+/// Refuses a change that has waited behind other requests of its connection: its sender may have continued at another node.
+/// Closes the connection, because later requests have waited in the socket, and would seem to be new.
 async fn refuse_delayed(request: Request, next: middleware::Next) -> Response {
     let path = request.uri().path();
     let is_change = !request.method().is_safe() && path.starts_with("/_corduroy/");

@@ -31,7 +31,7 @@ const MUTATIONS: [&str; 11] = [
 /// Problems that every read can return.
 const READS: [&str; 2] = ["malformed", "no-quorum"];
 
-/// Where the named schemas are. Those of requests are apart until [`DocumentBuilder::finish`].
+/// Where the named schemas are. The schemas of requests are kept separately until [`DocumentBuilder::finish`].
 const SCHEMAS: &str = "#/components/schemas/";
 const INPUTS: &str = "#/inputs/";
 
@@ -54,10 +54,10 @@ pub(crate) struct Operation {
     /// Descriptions by name.
     pub(super) headers: BTreeMap<&'static str, &'static str>,
     pub(super) body: Option<RequestBody>,
-    /// Of the body, as JSON.
+    /// An example of the body, as JSON.
     pub(super) example: Option<&'static str>,
     pub(super) successes: Vec<Success>,
-    /// Of the successful responses. `None`: JSON.
+    /// The media type of the successful responses. `None`: JSON.
     pub(super) media: Option<&'static str>,
     /// The names of problems beside the common ones.
     pub(super) problems: Vec<&'static str>,
@@ -66,7 +66,7 @@ pub(crate) struct Operation {
 /// The parameters and problems that an endpoint shares with others of its kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Conventions {
-    /// Those of requests to services: `consistency`, idempotency keys and session tokens.
+    /// The conventions of requests to services: `consistency`, idempotency keys and session tokens.
     #[default]
     Services,
     /// The same without idempotency keys and session tokens.
@@ -87,7 +87,7 @@ pub(super) struct RequestBody {
 #[derive(Clone, Debug)]
 pub(super) struct Success {
     pub(super) status: StatusCode,
-    /// Of its JSON body. `None`: there is no such body.
+    /// The schema of its JSON body. `None`: there is no such body.
     pub(super) schema: Option<MakeSchema>,
     pub(super) description: &'static str,
 }
@@ -130,12 +130,12 @@ fn without_null(mut schema: Value) -> Value {
 #[derive(Default)]
 pub(crate) struct Document {
     pub(super) json: Value,
-    /// Held by the next request for it.
+    /// Held by the request that gets the document next.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 
 impl Document {
-    /// Describes the routes of a table. `version`: that of the program. The error names a mistake in a description.
+    /// Describes the routes of a table. `version`: the version of the program. The error names a mistake in a description.
     pub(crate) fn new(table: &RouteTable, version: &str, kinds: &ProblemKinds) -> Result<Self, ConfigError> {
         let mut builder = DocumentBuilder::new(version, kinds);
         for (place, endpoint) in table.endpoints() {
@@ -347,7 +347,7 @@ fn rename_inputs(value: &mut Value, names: &BTreeMap<String, String>) {
     }
 }
 
-/// Such as `getSeatsById`.
+/// The default id of an operation, such as `getSeatsById`.
 fn default_id(method: &str, path: &str) -> String {
     let path = if path == "/" { "root".into() } else { path.replace('{', "by-") };
     let words = path.split(|c: char| !c.is_ascii_alphanumeric()).filter_map(|word| word.split_at_checked(1));
@@ -377,16 +377,18 @@ fn problem_responses(names: &[&str], kinds: &ProblemKinds) -> Map<String, Value>
     for kind in kinds.all().filter(|kind| names.contains(&kind.name)) {
         by_status.entry(kind.status).or_default().push(kind.name);
     }
-    let response = |(status, names): (StatusCode, Vec<&str>)| {
-        let types: Vec<String> = names.iter().map(|name| format!("{}{name}", problem::PATH)).collect();
-        let schema = json!({ "$ref": "#/components/schemas/Problem", "properties": { "type": { "enum": types } } });
-        let content = json!({ "application/problem+json": { "schema": schema } });
-        (status.as_str().to_owned(), json!({ "description": names.join(", "), "content": content }))
-    };
-    by_status.into_iter().map(response).collect()
+    by_status.into_iter().map(|(status, names)| (status.as_str().to_owned(), problem_response(&names))).collect()
 }
 
-/// `place`: `path`, `query` or `header`.
+/// The response for problems that have the same status.
+fn problem_response(names: &[&str]) -> Value {
+    let types: Vec<String> = names.iter().map(|name| format!("{}{name}", problem::PATH)).collect();
+    let schema = json!({ "$ref": "#/components/schemas/Problem", "properties": { "type": { "enum": types } } });
+    let content = json!({ "application/problem+json": { "schema": schema } });
+    json!({ "description": names.join(", "), "content": content })
+}
+
+/// Describes a parameter. `place`: `path`, `query` or `header`.
 fn parameter(place: &str, name: &str, description: &str, schema: Value) -> Value {
     let mut parameter = json!({ "name": name, "in": place, "schema": schema });
     if !description.is_empty() {

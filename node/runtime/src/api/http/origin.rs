@@ -1,7 +1,7 @@
 //! Refuses requests that a web page sends without its user's knowledge.
 //!
-//! - **Requests from pages of other sites** may not change anything or open a WebSocket, unless their route allows it. Reads are harmless, because
-//!   the browser does not show the response to the page.
+//! - **Requests from pages of other sites** may not change anything or open a WebSocket, unless their route allows it. Reads are
+//!   harmless, because the browser does not show the response to the page.
 //! - **Requests for a host name that is not this node's** are refused. Otherwise the owner of `evil.example` could let
 //!   that name resolve to 127.0.0.1 after a browser has loaded a page from there (DNS rebinding), and the browser would
 //!   take this node for the same site. IP addresses and `localhost` cannot be abused like that.
@@ -52,7 +52,7 @@ pub(crate) fn check_host(names: &[String], request: &Request) -> Result<(), Prob
 }
 
 /// Whether a page of another origin sent the request. `is_https`: the node knows that the requested URL has that scheme.
-/// Otherwise it may have either, because a proxy may have ended TLS.
+/// Otherwise the URL may have either scheme, because a proxy may have ended TLS.
 pub(crate) fn is_cross_origin(request: &Request, is_https: bool) -> bool {
     let is_plain = request.headers().get(header::ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"http:"));
     (is_https && is_plain) || is_foreign(request.headers(), target(request))

@@ -20,6 +20,7 @@ fn normalized(uri: &Uri) -> Option<Uri> {
     if trimmed.len() == path.len() && !first.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return None;
     }
+
     let rest = trimmed.get(1 + first.len()..)?;
     with_path(uri, &format!("/{}{rest}", first.to_ascii_lowercase()))
 }

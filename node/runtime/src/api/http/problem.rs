@@ -32,7 +32,7 @@ pub(crate) const PATH: &str = "/_corduroy/problems/";
 const FIELDS: [&str; 6] = ["type", "title", "status", "detail", "instance", "idempotencyKey"];
 /// Seconds after which a request can be retried by default. Elections are over by then.
 const RETRY_AFTER: u64 = 1;
-/// Maximum length of the reason why a field is refused. Bytes.
+/// Maximum bytes of the reason why a field is refused.
 const MAX_REASON: usize = 500;
 
 /// An error response: its [`ProblemKind`], an explanation, and further fields.
@@ -42,7 +42,7 @@ pub struct Problem(Box<Inner>);
 #[derive(Clone, Debug)]
 struct Inner {
     name: String,
-    /// That of the program only after [`Problem::with_kinds`].
+    /// A kind that the program has added is set only by [`Problem::with_kinds`].
     kind: ProblemKind,
     detail: String,
     instance: Option<String>,
@@ -100,7 +100,7 @@ impl Problem {
         problem
     }
 
-    /// Looks its kind up among those of the program, too.
+    /// Looks up the kind of the problem again, including the kinds of the program.
     pub(crate) fn with_kinds(mut self, kinds: &ProblemKinds) -> Self {
         self.0.kind = kinds.find(&self.0.name).unwrap_or(self.0.kind);
         self
@@ -237,7 +237,7 @@ impl Problem {
         self
     }
 
-    /// Its name, such as `no-quorum`.
+    /// The name of the problem, such as `no-quorum`.
     pub fn name(&self) -> &str {
         &self.0.name
     }
@@ -374,6 +374,7 @@ impl IntoResponse for Problem {
         };
         // Serializing cannot fail: the maps have text keys.
         let body = serde_json::to_vec(&body).unwrap_or_default();
+
         let media = HeaderValue::from_static(Problem::MEDIA);
         let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, media)]);
         if let Some(pause) = self.retry_after() {
@@ -385,6 +386,7 @@ impl IntoResponse for Problem {
         if self.is(ProblemKind::NOT_SIGNED_IN) {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
+
         (kind.status, headers, Extension(self), body).into_response()
     }
 }

@@ -29,12 +29,14 @@ pub(crate) async fn serve(
     http.timer(TokioTimer::new()).header_read_timeout(header_timeout).max_header_size(HEADERS).max_buf_size(BUFFER);
     let stop = stop.shared();
     let mut connections = JoinSet::new();
+
     loop {
         let stream = tokio::select! {
             stream = listener.accept() => stream,
             Some(_) = connections.join_next() => continue,
             () = stop.clone() => break,
         };
+
         let client = stream.connection();
         let app = TowerToHyperService::new(Extension(client.clone()).layer(app.clone()));
         let connection = http.serve_connection(TokioIo::new(stream), app).with_upgrades();
@@ -50,6 +52,7 @@ pub(crate) async fn serve(
             let _ = connection.await;
         });
     }
+
     drop(listener);
     while connections.join_next().await.is_some() {}
 }

@@ -1,6 +1,6 @@
 //! The routes of a listener, by path, after their check.
 //!
-//! **Invariant**: axum accepts all paths of a [`RouteTable`]. It panics for others.
+//! **Invariant**: axum accepts all paths of a [`RouteTable`]. An invalid path would make axum panic.
 use super::{
     endpoint::{Access, Endpoint},
     routes::{Alias, Place, Route, Routes},

@@ -29,5 +29,6 @@ pub fn parse(path: &str, text: &str) -> Result<u64, Problem> {
             format!("invalid time {text:?}: expected a date or time such as 2026-11-27 or 2026-11-27T00:00:00Z"),
         )
     })?;
+
     u64::try_from(instant.as_microsecond()).map_err(|_| Problem::rule(path, "the time is before 1970"))
 }

@@ -137,6 +137,7 @@ impl DeadLetter {
             at: source.time,
         });
         let blocked = if input.effect.is_none() { uncounted.remove(input.key.as_str()) } else { None };
+
         DeadLetter {
             id: id_of(at, letter.id),
             service: at.service.to_owned(),
@@ -155,7 +156,7 @@ impl DeadLetter {
         }
     }
 
-    /// Decodes its input: the event if it was not turned into a command, otherwise the command.
+    /// Decodes the input of the dead letter: the event if it was not turned into a command, otherwise the command.
     fn decode(&self, call: &Call, input: &pb::Input) -> Content {
         let topic = self.source.as_ref().map_or("", |source| source.topic.as_str());
         if let Some(effect) = &input.effect {
@@ -167,7 +168,7 @@ impl DeadLetter {
         }
     }
 
-    fn place(&self) -> ServicePartition<'_> {
+    fn service_partition(&self) -> ServicePartition<'_> {
         ServicePartition { service: &self.service, partition: self.partition }
     }
 }
@@ -176,19 +177,26 @@ pub(crate) fn id_of(at: &ServicePartition<'_>, letter: u64) -> String {
     format!("{}-{}-{letter}", at.service, at.partition)
 }
 
-/// The partition and the number in an id.
-fn parse_id(id: &str) -> Option<(ServicePartition<'_>, u64)> {
-    let mut parts = id.rsplitn(3, '-');
-    let letter = parts.next()?.parse().ok()?;
-    let partition = parts.next()?.parse().ok()?;
-    Some((ServicePartition { service: parts.next()?, partition }, letter))
+/// The parts of the id of a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct LetterId<'i> {
+    at: ServicePartition<'i>,
+    /// The number of the dead letter within its partition.
+    number: u64,
 }
 
-/// The partition and the number in an id, if the partition exists.
-fn locate<'i>(call: &Call, id: &'i str) -> Result<(ServicePartition<'i>, u64), Problem> {
+fn parse_id(id: &str) -> Option<LetterId<'_>> {
+    let mut parts = id.rsplitn(3, '-');
+    let number = parts.next()?.parse().ok()?;
+    let partition = parts.next()?.parse().ok()?;
+    Some(LetterId { at: ServicePartition { service: parts.next()?, partition }, number })
+}
+
+/// Parses an id, and checks that its partition exists.
+fn locate<'i>(call: &Call, id: &'i str) -> Result<LetterId<'i>, Problem> {
     call.audit_object(id);
-    let (at, letter) = parse_id(id).ok_or_else(|| unknown(id))?;
-    if call.service_partitions(Some(at.service)).contains(&at) { Ok((at, letter)) } else { Err(unknown(id)) }
+    let parsed = parse_id(id).ok_or_else(|| unknown(id))?;
+    if call.service_partitions(Some(parsed.at.service)).contains(&parsed.at) { Ok(parsed) } else { Err(unknown(id)) }
 }
 
 fn unknown(id: &str) -> Problem {
@@ -215,11 +223,12 @@ impl Filter {
 
 /// All dead letters that match a filter, sorted by service, partition and number.
 async fn find_all(call: &Call, filter: &Filter) -> Result<Vec<DeadLetter>, Problem> {
-    let places = partitions_of(call, filter.service.as_deref())?;
-    let answers = places.iter().map(|at| call.query(*at, query_call::What::Letters(true)));
+    let partitions = partitions_of(call, filter.service.as_deref())?;
+    let answers = partitions.iter().map(|at| call.query(*at, query_call::What::Letters(true)));
     let answers = future::try_join_all(answers).await?;
+
     let mut found = Vec::new();
-    for (at, answer) in places.iter().zip(&answers) {
+    for (at, answer) in partitions.iter().zip(&answers) {
         let mut blocked = count_blocked(answer);
         let letters = answer.letters.iter().map(|letter| DeadLetter::of(at, letter, &mut blocked));
         found.extend(letters.filter(|letter| filter.matches(letter)));
@@ -238,7 +247,7 @@ async fn list(call: Call, Query(filter): Query<Filter>, paging: Paging) -> Resul
         "" => None,
         after => Some(parse_id(after).ok_or_else(|| Problem::malformed("after", "expected the id of a dead letter"))?),
     };
-    let after = after.map(|(at, number)| (at.service, at.partition, number));
+    let after = after.map(|LetterId { at, number }| (at.service, at.partition, number));
 
     let mut letters = find_all(&call, &filter).await?;
     let count = letters.len();
@@ -251,7 +260,7 @@ async fn list(call: Call, Query(filter): Query<Filter>, paging: Paging) -> Resul
 }
 
 async fn show(call: Call, Path(id): Path<String>) -> Result<Response, Problem> {
-    let (at, number) = locate(&call, &id)?;
+    let LetterId { at, number } = locate(&call, &id)?;
     let answer = call.query(at, query_call::What::Letter(number)).await?;
     let found = answer.letters.first().ok_or_else(|| unknown(&id))?;
     let letter = DeadLetter::of(&at, found, &mut count_blocked(&answer));
@@ -265,17 +274,19 @@ async fn show(call: Call, Path(id): Path<String>) -> Result<Response, Problem> {
         "command"
     };
     let message = letter.decode(&call, &input);
+
     let source = input.source.unwrap_or_default();
     let record = input.event.map(|record| record.at(source.offset, Timestamp(source.time)));
     let decoder = call.services().decoder(&source.topic);
     let record = record.as_ref().map(|record| RecordJson::new(&decoder, source.partition, record));
+
     let input = Input { kind, name: message.name, data: message.data };
     Ok(Json(DeadLetterDetail { letter, record, input }).into_response())
 }
 
 /// Retries a dead letter. If that fails, it stays a dead letter, with one more attempt.
 async fn redrive(call: Call, Path(id): Path<String>) -> Result<Response, Problem> {
-    let (at, letter) = locate(&call, &id)?;
+    let LetterId { at, number: letter } = locate(&call, &id)?;
     let found = call.query(at, query_call::What::Letter(letter)).await?;
 
     let mut result = RedriveResult::default();
@@ -330,7 +341,7 @@ async fn redrive_all(call: Call, filter: Option<Json<Filter>>) -> Result<Respons
 
     let mut result = RedriveResult::default();
     for letter in find_all(&call, &filter).await? {
-        match result.retry(&call, letter.place(), letter.number, &letter.reason).await {
+        match result.retry(&call, letter.service_partition(), letter.number, &letter.reason).await {
             // Another request has retried or discarded it in the meantime.
             Err(problem) if problem.is(ProblemKind::DEAD_LETTER_SETTLED) => {}
             other => other?,
@@ -364,7 +375,7 @@ async fn discard(
         return Err(Problem::rule("reason", "expected a reason"));
     }
 
-    let (at, letter) = locate(&call, &id)?;
+    let LetterId { at, number: letter } = locate(&call, &id)?;
     settle(&call, at, letter, command_call::What::Discard(pb::DiscardCall { letter, reason: reason.clone() })).await?;
     Ok(Json(Discarded { id, state: "discarded", reason }))
 }
@@ -379,7 +390,7 @@ mod tests {
             [("billing-2-17", "billing", 2, 17), ("my-points-0-1", "my-points", 0, 1)]
         {
             let at = ServicePartition { service, partition };
-            assert_eq!(parse_id(id), Some((at, letter)));
+            assert_eq!(parse_id(id), Some(LetterId { at, number: letter }));
             assert_eq!(id_of(&at, letter), id);
         }
         for none in ["", "17", "2-17", "billing-2-", "billing-x-1", "billing-2-1x"] {

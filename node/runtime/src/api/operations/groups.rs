@@ -8,7 +8,7 @@ use crate::{
     security::access::{Right, consumer_of},
 };
 use axum::http::StatusCode;
-use corduroy_log::{Consistency::Linearizable, Timestamp};
+use corduroy_log::{Consistency::Linearizable, Log, Timestamp};
 use corduroy_proto::groups::{self as pb, Verdict};
 use futures::{StreamExt as _, future::try_join, stream};
 use schemars::JsonSchema;
@@ -105,6 +105,13 @@ pub(crate) struct GroupMember {
     pub partitions: usize,
 }
 
+impl GroupMember {
+    fn new(pb::Member { id, client, host, .. }: pb::Member, owners: &Owners) -> Self {
+        let partitions = owners.values().filter(|owner| **owner == id).count();
+        GroupMember { id, client, host, partitions }
+    }
+}
+
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct GroupPartition {
     pub topic: String,
@@ -139,7 +146,7 @@ fn require_view(call: &Call, name: &str) -> Result<(), Problem> {
     if principal.may(Right::Metrics) { Ok(()) } else { Ok(principal.require(Right::Cursor(consumer_of(name)))?) }
 }
 
-/// Others may have read further topics in the caller's group.
+/// Removes the topics that the caller may not see. Other members of its group may have read such topics.
 fn keep_visible(call: &Call, topics: &mut Vec<String>) {
     let principal = call.principal();
     topics.retain(|topic| principal.may(Right::Metrics) || principal.may(Right::Read(topic)));
@@ -152,13 +159,19 @@ async fn list(call: Call) -> Result<Json<Vec<GroupSummary>>, Problem> {
     Ok(Json(Vec::from_iter(visible.map(GroupSummary::from))))
 }
 
-/// The member that reads each partition.
-fn owners(group: &pb::Group) -> BTreeMap<(String, u32), String> {
+/// The id of the member that reads each partition, by topic and partition.
+type Owners = BTreeMap<(String, u32), String>;
+
+fn owners(group: &pb::Group) -> Owners {
     let subscriptions = group.members.iter().flat_map(|member| &member.subscriptions);
     let names = BTreeMap::from_iter(subscriptions.map(|topic| (topic.topic_id, &topic.topic)));
-    let native =
-        |owned: &pb::Ownership| Some(((names.get(&owned.topic_id)?.to_string(), owned.partition), owned.owner.clone()));
-    let mut owners = BTreeMap::from_iter(group.partitions.iter().filter_map(native));
+
+    let mut owners = BTreeMap::new();
+    for owned in &group.partitions {
+        if let Some(topic) = names.get(&owned.topic_id) {
+            owners.insert((topic.to_string(), owned.partition), owned.owner.clone());
+        }
+    }
     for member in &group.members {
         for pb::TopicPartitions { topic, partitions } in
             member.assignment.iter().flat_map(|assignment| &assignment.topics)
@@ -179,28 +192,14 @@ async fn describe(call: Call, Path(name): Path<String>) -> Result<Json<Group>, P
     let log = &groups.log;
     let owners = &owners(&group);
     let deadline = Instant::now() + OFFSETS_TIMEOUT;
-    let read = |key: (String, u32)| async move {
-        let member = owners.get(&key).cloned();
-        let (topic, partition) = key;
-        let read =
-            try_join(log.cursor(&topic, partition, name, Linearizable), log.offsets(&topic, partition, Linearizable));
-        let (cursor, bounds) = timeout_at(deadline, read).await.ok().and_then(Result::ok).unzip();
-        let offset = cursor.flatten().map(|cursor| cursor.offset);
-        let lag = bounds.as_ref().map(|kept| kept.end.saturating_sub(kept.start.max(offset.unwrap_or(0))));
-        let missed = bounds.as_ref().map(|kept| offset.map_or(0, |offset| kept.start.saturating_sub(offset)));
-        GroupPartition { topic, partition, member, offset, end: bounds.map(|kept| kept.end), lag, missed }
-    };
-    let partitions: Vec<_> =
-        stream::iter(groups.partitions(&group.topics)).map(read).buffered(CONCURRENT_READS).collect().await;
+    let partitions: Vec<_> = stream::iter(groups.partitions(&group.topics))
+        .map(|key| read_partition(log, name, owners, key, deadline))
+        .buffered(CONCURRENT_READS)
+        .collect()
+        .await;
 
     let GroupSummary { name, state, protocol, .. } = summary(&group).into();
-    let member = |pb::Member { id, client, host, .. }| GroupMember {
-        partitions: owners.values().filter(|owner| **owner == id).count(),
-        id,
-        client,
-        host,
-    };
-    let members = group.members.into_iter().map(member).collect();
+    let members = group.members.into_iter().map(|member| GroupMember::new(member, owners)).collect();
     Ok(Json(Group {
         name,
         state,
@@ -209,6 +208,27 @@ async fn describe(call: Call, Path(name): Path<String>) -> Result<Json<Group>, P
         members,
         partitions,
     }))
+}
+
+/// Reads the offsets of a group in one partition. They are `None` if the partition fails, or does not answer by the deadline.
+async fn read_partition(
+    log: &Log,
+    group: &str,
+    owners: &Owners,
+    key: (String, u32),
+    deadline: Instant,
+) -> GroupPartition {
+    let member = owners.get(&key).cloned();
+    let (topic, partition) = key;
+
+    let read =
+        try_join(log.cursor(&topic, partition, group, Linearizable), log.offsets(&topic, partition, Linearizable));
+    let (cursor, bounds) = timeout_at(deadline, read).await.ok().and_then(Result::ok).unzip();
+
+    let offset = cursor.flatten().map(|cursor| cursor.offset);
+    let lag = bounds.as_ref().map(|kept| kept.end.saturating_sub(kept.start.max(offset.unwrap_or(0))));
+    let missed = bounds.as_ref().map(|kept| offset.map_or(0, |offset| kept.start.saturating_sub(offset)));
+    GroupPartition { topic, partition, member, offset, end: bounds.map(|kept| kept.end), lag, missed }
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -233,16 +253,18 @@ struct OffsetChange {
     offset: u64,
 }
 
-/// Checks the rights to change the offsets of a group, in one topic or in all of its own. Returns the topics.
+/// Checks the rights to change the offsets of a group, in one topic or in all topics of the group. Returns the topics.
 async fn begin_change(call: &Call, groups: &Groups, name: &str, topic: Option<String>) -> Result<Vec<String>, Problem> {
     let principal = call.principal();
     principal.require(Right::Cursor(consumer_of(name)))?;
     let entrance = call.entrance();
+
     let topics = match topic {
         Some(topic) => vec![topic],
         None => groups.get(name).await.map_err(|error| problem(error, name))?.topics,
     };
     topics.iter().try_for_each(|topic| principal.require(Right::Read(topic)))?;
+
     if principal.may(Right::Cursor("*")) {
         call.begin_change().await?;
     }

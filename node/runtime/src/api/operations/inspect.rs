@@ -68,14 +68,14 @@ struct Event {
 }
 
 impl Event {
-    fn of(at: &ServicePartition<'_>, decoder: &Decoder, made: &HistoryEvent) -> Self {
-        let message = decoder.event(&made.event);
+    fn of(at: &ServicePartition<'_>, decoder: &Decoder, event: &HistoryEvent) -> Self {
+        let message = decoder.event(&event.event);
         Event {
-            offset: made.offset,
-            at: time::show(made.time.0),
-            term: made.term,
+            offset: event.offset,
+            at: time::show(event.time.0),
+            term: event.term,
             event: message.name,
-            cause: made.cause.as_ref().map_or_else(String::new, |cause| cause_text(at, cause)),
+            cause: event.cause.as_ref().map_or_else(String::new, |cause| cause_text(at, cause)),
             data: message.data,
         }
     }
@@ -124,7 +124,7 @@ impl Moment {
 /// An aggregate at a point in time.
 struct PastAggregate<'s> {
     at: ServicePartition<'s>,
-    /// Its key, also if the request used another name for it.
+    /// The key of the aggregate, even if the request used another name.
     key: String,
     replayed: AggregateHistory,
 }
@@ -179,7 +179,7 @@ async fn inspect(
     let decoder = call.services().decoder(at.service);
     let history = query.events.then(|| History {
         earlier: replayed.earlier,
-        events: replayed.events.iter().map(|made| Event::of(&at, &decoder, made)).collect(),
+        events: replayed.events.iter().map(|event| Event::of(&at, &decoder, event)).collect(),
     });
     Ok(Json(AggregateJson {
         service: at.service.to_owned(),
@@ -205,6 +205,7 @@ async fn replay_end(call: &Call, at: ServicePartition<'_>, moment: Moment) -> Re
             .with("partition", at.to_string())
             .with("start", start));
     }
+
     let all = ReplayEnd { end, time: Timestamp(u64::MAX) };
     match moment {
         Moment::Now => Ok(all),

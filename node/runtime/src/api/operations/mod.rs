@@ -33,7 +33,7 @@ fn partitions_of<'c>(call: &'c Call, service: Option<&str>) -> Result<Vec<Servic
     if let Some(name) = service {
         let mut known: Vec<&str> = found.iter().map(|at| at.service).collect();
         known.dedup();
-        // A node that is starting does not know any yet.
+        // A node that is starting does not know any services yet.
         if !known.is_empty() {
             names::one_of("service", service, &known)?;
         }

@@ -1,7 +1,7 @@
 //! Lists the pending timers and effects of all services.
 use super::partitions_of;
 use crate::{
-    api::http::{Call, Json, Limit, Problem, Query, Routes, get, time},
+    api::http::{Call, Json, Limit, Problem, Query, Routes, ServicePartition, get, time},
     security::access::Right,
     service::Content,
 };
@@ -57,11 +57,11 @@ async fn list(
     Query(limit): Query<Limit>,
 ) -> Result<Json<Vec<Timer>>, Problem> {
     let limit = limit.rows()? as usize;
-    let places = partitions_of(&call, filter.service.as_deref())?;
-    let answers = places.iter().map(|at| call.query(*at, query_call::What::Timers(true)));
+    let partitions = partitions_of(&call, filter.service.as_deref())?;
+    let answers = partitions.iter().map(|at| call.query(*at, query_call::What::Timers(true)));
     let answers = future::try_join_all(answers).await?;
 
-    let mut timers: Vec<_> = places
+    let mut timers: Vec<_> = partitions
         .iter()
         .zip(answers)
         .flat_map(|(at, answer)| answer.timers.into_iter().map(move |timer| (at, timer)))
@@ -70,12 +70,18 @@ async fn list(
     timers.sort_by_key(|(_, timer)| timer.due);
 
     let is_held = call.log()?.is_held();
-    let shown = timers.into_iter().take(limit).map(|(at, timer)| {
+    Ok(Json(timers.into_iter().take(limit).map(|(at, timer)| Timer::new(&call, *at, timer, is_held)).collect()))
+}
+
+impl Timer {
+    /// `is_held`: the cluster is held, so no effect runs.
+    fn new(call: &Call, at: ServicePartition<'_>, timer: pb::Timer, is_held: bool) -> Self {
         let command = match &timer.effect {
             Some(effect) => Content::of_effect(&effect.name, &timer.command),
             None => call.services().decoder(at.service).command(&timer.command),
         };
         let in_progress = timer.effect.is_some() && timer.due <= call.now().0 && !is_held;
+
         Timer {
             id: format!("{}-{}-t{}", at.service, at.partition, timer.id),
             service: at.service.to_owned(),
@@ -87,8 +93,7 @@ async fn list(
             data: command.data,
             key: timer.key,
         }
-    });
-    Ok(Json(shown.collect()))
+    }
 }
 
 fn name_of(timer: &pb::Timer) -> String {

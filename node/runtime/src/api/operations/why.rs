@@ -5,6 +5,7 @@ use crate::{
     engine::calls::Services,
     monitoring::story::{self, Question, Step},
     security::access::Right,
+    service::Decoder,
 };
 use axum::http::StatusCode;
 use corduroy_proto::runtime::{self as pb, answer::Outcome, step::Cause};
@@ -14,7 +15,7 @@ use tokio::sync::Semaphore;
 
 /// A search reads whole logs, so a node runs only a few at once.
 static SEARCHES: Semaphore = Semaphore::const_new(2);
-/// Events of one step that are listed, at most.
+/// Maximum number of events that are listed for one step.
 const MAX_EVENTS: usize = 20;
 
 pub(super) fn routes() -> Routes {
@@ -129,13 +130,6 @@ impl StepJson {
     fn new(services: &Services, step: &Step, depth: usize, began: u64) -> Self {
         let at = ServicePartition { service: &step.service, partition: step.partition };
         let decoder = services.decoder(&step.service);
-        let event = |record: &corduroy_log::Record| {
-            let content = decoder.event(&record.value);
-            // Of another program's service. Its JSON may still name the variant.
-            let variant = || content.data.as_object().filter(|members| members.len() == 1)?.keys().next().cloned();
-            let name = Some(content.name.clone()).filter(|name| !name.is_empty()).or_else(variant);
-            EventJson { offset: record.offset, event: name.unwrap_or_default() }
-        };
         StepJson {
             depth,
             at: time::show(step.time),
@@ -146,7 +140,7 @@ impl StepJson {
             key: step.keys().next().map(|key| String::from_utf8_lossy(key).into_owned()),
             cause: step.content.cause.as_ref().map(|cause| cause_text(&at, cause)).unwrap_or_default(),
             from_source: matches!(step.content.cause, Some(Cause::Source(_))),
-            events: step.events.iter().take(MAX_EVENTS).map(event).collect(),
+            events: step.events.iter().take(MAX_EVENTS).map(|record| EventJson::new(&decoder, record)).collect(),
             results: results(&at, step),
             failed: step.letters().next().is_some() || step.content.timers.iter().any(|timer| timer.tries > 0),
             trace_id: step.trace().map(|trace| format!("{:032x}", trace.trace_id)),
@@ -154,12 +148,25 @@ impl StepJson {
     }
 }
 
+impl EventJson {
+    fn new(decoder: &Decoder, record: &corduroy_log::Record) -> Self {
+        let content = decoder.event(&record.value);
+        // An event of another program's service has no name here, but its JSON may still name the variant.
+        let variant = || content.data.as_object().filter(|members| members.len() == 1)?.keys().next().cloned();
+        let name = Some(content.name.clone()).filter(|name| !name.is_empty()).or_else(variant);
+        EventJson { offset: record.offset, event: name.unwrap_or_default() }
+    }
+}
+
+/// Describes the results of a step other than its listed events.
 fn results(at: &ServicePartition<'_>, step: &Step) -> Vec<String> {
     let pb::Step { answers, timers, cancelled, parks, cause, .. } = &step.content;
     let more = step.events.len().saturating_sub(MAX_EVENTS);
     let mut results = Vec::from_iter((more > 0).then(|| format!("{more} more events")));
+
     for timer in timers.iter().take(MAX_EVENTS) {
-        let (id, due) = (id_of(at, timer.id), time::show(timer.due));
+        let id = id_of(at, timer.id);
+        let due = time::show(timer.due);
         results.push(match &timer.effect {
             Some(effect) if timer.tries > 0 => {
                 format!("attempt {} of {} failed; retries at {due} ({id})", timer.tries, effect.name)
@@ -172,9 +179,11 @@ fn results(at: &ServicePartition<'_>, step: &Step) -> Vec<String> {
     if !matches!(cause, Some(Cause::Schedule(_))) {
         results.extend(cancelled.iter().take(MAX_EVENTS).map(|id| format!("cancels timer {}", id_of(at, *id))));
     }
+
     let letters = step.letters().take(MAX_EVENTS);
     results.extend(letters.map(|letter| format!("dead letter {} ({})", id_of(at, letter.id), letter.reason)));
     results.extend(parks.as_ref().map(|_| "waits behind earlier inputs".to_owned()));
+
     let is_own = |answer: &pb::Answer| step.command().is_some_and(|command| command.id == answer.id);
     results.extend(answers.iter().take(MAX_EVENTS).filter_map(|answer| match answer.outcome.as_ref()? {
         Outcome::Refusal(refusal) => Some(format!("refuses: {}", refusal.name)),

@@ -25,9 +25,9 @@ pub struct PartitionRecord {
 /// What a stream does if its next records are no longer kept.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OnTrim {
-    /// It ends with [`LogError::Trimmed`].
+    /// The stream ends with [`LogError::Trimmed`].
     Fail,
-    /// It continues at the start of the partition. The caller must report the gap in the offsets.
+    /// The stream continues at the start of the partition. The caller must report the gap in the offsets.
     Skip,
 }
 
@@ -50,15 +50,20 @@ pub fn follow(
             None => follow_partition(log, topic, *partition, from.next(*partition), on_trim)?,
         });
     }
-    let until_failed = |failed: &mut bool, next: Result<PartitionRecord, LogError>| {
-        let next = (!*failed).then_some(next);
-        *failed |= next.as_ref().is_some_and(Result::is_err);
-        future::ready(next)
-    };
-    Ok(stream::select_all(streams).scan(false, until_failed).boxed())
+    Ok(stream::select_all(streams).scan(false, end_after_error).boxed())
 }
 
-/// Follows a partition from a time on, once it is available.
+/// Passes on the items of a stream up to and including its first error.
+fn end_after_error(
+    has_failed: &mut bool,
+    next: Result<PartitionRecord, LogError>,
+) -> future::Ready<Option<Result<PartitionRecord, LogError>>> {
+    let next = (!*has_failed).then_some(next);
+    *has_failed |= next.as_ref().is_some_and(Result::is_err);
+    future::ready(next)
+}
+
+/// Follows a partition from a time on, once the partition is available.
 fn follow_since(log: Log, topic: String, partition: u32, time: Timestamp, on_trim: OnTrim) -> RecordStream {
     let records = async move {
         loop {
@@ -91,6 +96,7 @@ pub fn follow_partition(
             }
         }
     });
+
     let with_partition = move |record: Record| Ok::<_, LogError>(PartitionRecord { partition, record });
     Ok(pages.map_ok(move |page| stream::iter(page.into_iter().map(with_partition))).try_flatten().boxed())
 }

@@ -18,7 +18,7 @@ pub(crate) struct PageQuery<'a> {
     pub(crate) partition: u32,
     /// Only records with this key.
     pub(crate) key: Option<&'a [u8]>,
-    /// The most records of a page.
+    /// Maximum number of records of a page.
     pub(crate) limit: usize,
 }
 
@@ -30,7 +30,8 @@ pub(crate) struct Page {
 }
 
 impl PageQuery<'_> {
-    /// Reads a page at existing offsets, also of a partition that this node holds no replica of. A search for a key uses the key index if this node has one.
+    /// Reads a page at existing offsets, also of a partition that this node holds no replica of. A search for a key
+    /// uses the key index if this node has one.
     pub(crate) async fn read(&self, log: &Log, offsets: Range<u64>) -> Result<Page, LogError> {
         if let Some(key) = self.key
             && let Ok(here) = log.partition(self.topic, self.partition)

@@ -49,12 +49,9 @@ impl Position {
         if let (Some(only), Ok(offset)) = (only, text.parse()) {
             return Some(Position([(only, offset)].into()));
         }
-        let pair = |pair: &str| {
-            let (partition, offset) = pair.split_once(':')?;
-            Some((partition.parse().ok()?, offset.parse().ok()?))
-        };
+
         let seen: BTreeMap<u32, PartitionPosition> =
-            text.split(',').filter(|pair| !pair.is_empty()).map(pair).collect::<Option<_>>()?;
+            text.split(',').filter(|pair| !pair.is_empty()).map(parse_pair).collect::<Option<_>>()?;
         Some(Position(seen))
     }
 
@@ -104,7 +101,7 @@ impl Position {
         others.map(|(partition, offset)| format!("{partition}:{offset}")).collect::<Vec<_>>().join(",")
     }
 
-    /// Whether it names no other partitions than these.
+    /// Whether the position names no other partitions than these.
     pub fn is_within(&self, partitions: &[u32]) -> bool {
         self.0.keys().all(|partition| partitions.contains(partition))
     }
@@ -113,6 +110,12 @@ impl Position {
     pub fn advance(&mut self, partition: u32, offset: u64) {
         self.0.insert(partition, PartitionPosition::After(offset));
     }
+}
+
+/// Parses the position in one partition, such as `1:20`.
+fn parse_pair(pair: &str) -> Option<(u32, PartitionPosition)> {
+    let (partition, offset) = pair.split_once(':')?;
+    Some((partition.parse().ok()?, offset.parse().ok()?))
 }
 
 /// Adds the id of the cluster's last restore to the text of a position, if there was one.

@@ -35,11 +35,11 @@ struct AdminClient {
 }
 
 impl AdminConnection {
-    /// The client of the admin ports. It signs in with the cluster key, and is replaced when that or the nodes change.
+    /// The client of the admin ports. It signs in with the cluster key, and is replaced when the key or the nodes change.
     pub(super) fn admin(&self, call: &Call) -> Result<Arc<Admin>, Problem> {
         let cluster_key = call.state().shared.guard().cluster_key();
         let token = cluster_key.as_ref().map(|key| key.root_token().hash());
-        // Those of nodes that have never run are unknown. A node that is being replaced has those of its successor.
+        // A node that has never run has no known address. A node that is being replaced has the address of its successor.
         let addresses = call.log()?.nodes().into_iter().map(|node| node.admin);
         let addresses: BTreeSet<String> = addresses.filter(|address| !address.is_empty()).collect();
         let addresses: Vec<String> = addresses.into_iter().collect();

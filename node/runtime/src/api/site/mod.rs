@@ -41,7 +41,7 @@ pub(crate) struct Site {
     pub(crate) values: Extensions,
     pub(crate) key_lookups: BTreeMap<&'static str, KeyLookup>,
     pub(crate) gauges: Vec<MakeGauges>,
-    /// Version of the program. `None`: that of this crate.
+    /// Version of the program. `None`: the version of this crate.
     pub(crate) version: Option<&'static str>,
 }
 
@@ -69,8 +69,8 @@ impl Site {
             ..HandlerState::new(shared)
         });
 
-        // The pages get their data from a router of their own. If they called the one that they are part of, it would
-        // never be dropped.
+        // The pages get their data from a router of their own. If they called the router that they are part of, that
+        // router would never be dropped.
         let for_pages = http::router(table, &state, Listener::Console);
         let console = Console::new(shared.services(), for_pages, self.version(), &self.all_pages());
         let all = api.merge(self.console().layer(Extension(console)));
@@ -104,7 +104,7 @@ impl Site {
     }
 
     fn document(&self, table: &RouteTable) -> Result<Document, ConfigError> {
-        self.problems.check().map_err(ConfigError::Http)?;
+        self.problems.check()?;
         Document::new(table, self.version(), &self.problems)
     }
 }

@@ -18,8 +18,8 @@ use corduroy_tls::{NodeTls, Protocol};
 use futures::future::{BoxFuture, pending};
 use tokio::{net::TcpListener, sync::watch};
 
-/// Answers until it is dropped. `reason`: why the node waits. It may name other nodes, so only a node without security
-/// shows it.
+/// Answers until the future is dropped. `reason`: why the node waits. The reason may name other nodes, so only a node without
+/// security shows it.
 pub(crate) fn serve_newcomer(
     listener: TcpListener,
     config: &NodeConfig,

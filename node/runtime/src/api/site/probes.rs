@@ -72,6 +72,7 @@ async fn ready(
         query.is_some_and(|query| query.split('&').any(|part| part == "verbose" || part.starts_with("verbose=")));
     let (status, checks) = checks(&shared);
     let checks = checks.iter().filter(|check| verbose || !check.ok).filter(|_| may_see_checks(principal.as_deref()));
+
     let mut text = String::new();
     for check in checks {
         let mark = if check.ok { '+' } else { '-' };

@@ -1,7 +1,7 @@
 //! The log over HTTP: appends, reads and cursors. Any node answers.
 use crate::{
     api::{
-        entrance::{AppendFailure, CursorChange, CursorPath, History, RecordPosition},
+        entrance::{AddressedRecord, AppendFailure, CurrentHistory, CursorChange, CursorPath, History, RecordPosition},
         http::{
             Access, Call, Json, Limit, Path, Problem, Query, RawBody, Routes, delete, get, parse_json, post, put, time,
         },
@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 /// The longest wait of a read. Proxies usually give up after a minute.
 const MAX_WAIT_SECONDS: u64 = 50;
-/// Cursors of a page, at most. One more is read to find the next page.
+/// Maximum number of cursors of a page. One more is read to find the next page.
 const MAX_CURSORS: u32 = 999;
 
 pub(super) fn routes() -> Routes {
@@ -139,24 +139,29 @@ fn number<T: FromStr>(name: &str, text: &str) -> Result<T, Problem> {
 }
 
 /// Parses an array of records, or records one after the other, as in JSON lines. Each may name its partition.
-fn parse_records(body: &[u8]) -> Result<Vec<(Option<u32>, NewRecord)>, Problem> {
+fn parse_records(body: &[u8]) -> Result<Vec<AddressedRecord>, Problem> {
     let texts: serde_json::Result<Vec<&RawValue>> = match body.trim_ascii_start().first() {
         Some(b'[') => serde_json::from_slice(body),
         _ => serde_json::Deserializer::from_slice(body).into_iter().collect(),
     };
-    let record = |(at, text): (usize, &RawValue)| {
-        let parsed = match text.get().starts_with('{') {
-            true => parse_json::<NewRecordJson>(text.get().as_bytes()).map_err(|problem| problem.detail().to_owned()),
-            false => Err("expected an object".into()),
-        };
-        parsed
-            .and_then(|json| Ok((json.partition, json.try_into()?)))
-            .map_err(|why| Problem::malformed(&format!("[{at}]"), why))
-    };
+
     match texts.map_err(|error| Problem::malformed("body", error.to_string()))? {
         texts if texts.is_empty() => Err(Problem::malformed("body", "expected at least one record")),
-        texts => texts.into_iter().enumerate().map(record).collect(),
+        texts => texts.into_iter().enumerate().map(|(index, text)| parse_record(index, text)).collect(),
     }
+}
+
+/// Parses one record of a request. Its index names the record in errors.
+fn parse_record(index: usize, text: &RawValue) -> Result<AddressedRecord, Problem> {
+    let malformed = |why: &str| Problem::malformed(&format!("[{index}]"), why);
+    if !text.get().starts_with('{') {
+        return Err(malformed("expected an object"));
+    }
+
+    let json = parse_json::<NewRecordJson>(text.get().as_bytes()).map_err(|problem| malformed(problem.detail()))?;
+    let partition = json.partition;
+    let record = NewRecord::try_from(json).map_err(|why| malformed(&why))?;
+    Ok(AddressedRecord { partition, record })
 }
 
 fn append_options(call: &Call, query: &AppendQuery) -> Result<AppendOptions, Problem> {
@@ -187,13 +192,13 @@ async fn append(
     let entrance = call.entrance();
     entrance.check_append(&topic)?;
     if call.principal().has_session() {
-        // A person in the console.
+        // The sender is a person in the console, so the audit log records the append.
         call.begin_change().await?;
     }
 
     let mut records = parse_records(&body)?;
     if let Some(given) = query.partition {
-        records.iter_mut().for_each(|(partition, _)| *partition = Some(given));
+        records.iter_mut().for_each(|record| record.partition = Some(given));
     }
     match entrance.append_each(&topic, records, &append_options(&call, &query)?).await {
         Ok(positions) => Ok(Json(positions)),
@@ -220,7 +225,7 @@ struct RecordPage<'r> {
     restore_id: String,
 }
 
-/// Parses a `restoreId`, which has the id of the topic and that of the restore.
+/// Parses a `restoreId`, which has the id of the topic and the id of the restore.
 fn parse_history(text: &str) -> Result<History, Problem> {
     let parsed = text.split_once('-').and_then(|(topic, restore)| topic.parse().ok().zip(restore.parse().ok()));
     let invalid = || Problem::malformed("restoreId", format!("expected that of an earlier page, found {text:?}"));
@@ -249,7 +254,7 @@ async fn read(
     let Range { start, end } = log.offsets(topic, partition, call.consistency_without_session()).await?;
     let from = first_offset(&call, &path, &request, start..end).await?;
     let stored = request.restore_id.as_deref().map(parse_history).transpose()?.unwrap_or_default();
-    let (topic_id, restore_id) = entrance.check_position((topic, partition), from, stored)?;
+    let CurrentHistory { topic_id, restore_id } = entrance.check_position(topic, partition, from, stored)?;
     // A stale replica may be behind the reader.
     if from > end && !call.is_stale() {
         return Err(LogError::OffsetOutOfRange { partition: format!("{topic}/{partition}"), offset: from, end }.into());
@@ -266,7 +271,7 @@ async fn read(
         };
     }
     // The topic may have been created again meanwhile.
-    entrance.check_position((topic, partition), from, History { topic_id: Some(topic_id), restore_id: None })?;
+    entrance.check_position(topic, partition, from, History { topic_id: Some(topic_id), restore_id: None })?;
 
     entrance.count_read(&page.records);
     let decoder = call.services().decoder(topic);

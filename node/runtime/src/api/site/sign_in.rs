@@ -1,14 +1,16 @@
 //! Signs browsers in and out.
 //!
 //! A person signs in with a token, or with the link that `corduroy console` prints. The link has a code in its
-//! fragment, which browsers do not send, so it is in no log. The page takes it from there.
+//! fragment, which browsers do not send, so the code is in no log. The page reads the code from the fragment.
 use crate::{
     api::{
         console,
         http::{Conventions, Json, Problem, ProblemKind, RawBody, Routes, SIGN_IN, access::ReceivingNode, get, post},
+        shared::Shared,
     },
     program,
     security::{
+        access::Principal,
         audit::AuditEvent,
         authentication::{RequestAudit, authenticate_token, bearer_token},
     },
@@ -32,7 +34,7 @@ use uuid::Uuid;
 const MAX_FORM: usize = 16 << 10;
 /// How long a code is valid.
 const CODE_LIFETIME: Duration = Duration::from_secs(5 * 60);
-/// Maximum number of codes of a principal. The oldest is dropped for another one.
+/// Maximum number of codes of a principal. A further code replaces the oldest.
 const CODES: usize = 10;
 
 pub(super) fn routes() -> Routes {
@@ -51,7 +53,7 @@ struct Codes(Arc<Mutex<Vec<Code>>>);
 struct Code {
     hash: Hash,
     principal: String,
-    /// The code is worth as much as this token, so it ends with it. `None`: nobody signs in to this cluster.
+    /// The code stands for this token, and is valid only while the token is. `None`: nobody signs in to this cluster.
     token: Option<Token>,
     created: Instant,
 }
@@ -61,16 +63,18 @@ impl Codes {
         let code = Uuid::new_v4().simple().to_string();
         let mut codes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         codes.retain(|code| now.duration_since(code.created) < CODE_LIFETIME);
+
         let own: Vec<usize> = (0..codes.len()).filter(|at| codes[*at].principal == principal).collect();
         if own.len() == CODES {
             codes.remove(own[0]);
         }
+
         let hash = blake3::hash(code.as_bytes());
         codes.push(Code { hash, principal: principal.to_owned(), token, created: now });
         code
     }
 
-    /// Returns a code, which is not valid any more then.
+    /// Removes a code and returns it, so that it signs in only once.
     fn take(&self, code: &str, now: Instant) -> Option<Code> {
         let hash = blake3::hash(code.as_bytes());
         let mut codes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -94,31 +98,10 @@ async fn sign_in(
     headers: HeaderMap,
     RawBody(form): RawBody,
 ) -> Response {
-    let code = console::field(&form, "code");
     let next = console::field(&form, "next");
     let next = local_path(&next);
 
-    let token = if code.is_empty() {
-        Ok(Some(console::field(&form, "token")))
-    } else {
-        let code = codes.take(&code, Instant::now());
-        let token = code.map(|code| code.token.map(|token| token.as_str().to_owned()));
-        token.ok_or_else(|| {
-            format!("This link was used before, or is too old. Run `{} console` again.", program::name())
-        })
-    };
-    let principal = match token {
-        Ok(token) => authenticate_token(shared.guard(), token.as_deref()).await.map_err(Problem::from),
-        Err(reason) => Err(Problem::new(ProblemKind::NOT_SIGNED_IN, reason)),
-    };
-    // A session ends with the current token of its name, so it would outlast an earlier one.
-    let principal = principal.and_then(|principal| match shared.opened() {
-        Some(log) if principal.is_replaced(log) => {
-            Err(Problem::new(ProblemKind::NOT_SIGNED_IN, "this token was renewed: sign in with the new one"))
-        }
-        _ => Ok(principal),
-    });
-    let principal = match principal {
+    let principal = match authenticate_form(&shared, &codes, &form).await {
         Ok(principal) => principal.name().to_owned(),
         Err(problem) => {
             let page = console::sign_in_page(next, Some(problem.detail())).await;
@@ -132,8 +115,29 @@ async fn sign_in(
     (cookie.map(|cookie| [(header::SET_COOKIE, cookie)]), Redirect::to(next)).into_response()
 }
 
-/// Handles `POST /_corduroy/sign-in/codes`: creates a code for the principal of the token. A session is not enough, because it
-/// could be extended like this.
+/// Finds the principal of the code or the token in a sign-in form.
+async fn authenticate_form(shared: &Shared, codes: &Codes, form: &[u8]) -> Result<Principal, Problem> {
+    let code = console::field(form, "code");
+    let token = if code.is_empty() {
+        Some(console::field(form, "token"))
+    } else {
+        let Some(code) = codes.take(&code, Instant::now()) else {
+            let why = format!("This link was used before, or is too old. Run `{} console` again.", program::name());
+            return Err(Problem::new(ProblemKind::NOT_SIGNED_IN, why));
+        };
+        code.token.map(|token| token.as_str().to_owned())
+    };
+
+    let principal = authenticate_token(shared.guard(), token.as_deref()).await?;
+    // A session ends with the current token of its name, so it would outlast a token that was replaced.
+    if shared.opened().is_some_and(|log| principal.is_replaced(log)) {
+        return Err(Problem::new(ProblemKind::NOT_SIGNED_IN, "this token was renewed: sign in with the new one"));
+    }
+    Ok(principal)
+}
+
+/// Handles `POST /_corduroy/sign-in/codes`: creates a code for the principal of the token. A session is not enough, because its
+/// holder could extend it with a code.
 async fn create_code(
     State(codes): State<Codes>,
     Extension(ReceivingNode(shared)): Extension<ReceivingNode>,
@@ -150,7 +154,7 @@ async fn sign_out(Extension(ReceivingNode(shared)): Extension<ReceivingNode>, he
     (cookie, Redirect::to(SIGN_IN)).into_response()
 }
 
-/// The path to go to after signing in. The first page instead of an address of another site.
+/// The path to go to after signing in. An address of another site is replaced by the first page of the console.
 fn local_path(next: &str) -> &str {
     let is_local = next.starts_with('/') && !next[1..].starts_with(['/', '\\']);
     if is_local && next.bytes().all(|byte| byte.is_ascii_graphic()) { next } else { console::HOME }
@@ -159,10 +163,7 @@ fn local_path(next: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        api::shared::Shared,
-        security::{access::CLUSTER_KEY, keys::tests::config},
-    };
+    use crate::security::{access::CLUSTER_KEY, keys::tests::config};
     use axum::http::StatusCode;
     use corduroy_tls::ClusterKey;
     use std::time::SystemTime;

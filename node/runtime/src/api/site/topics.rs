@@ -79,13 +79,13 @@ struct Topic {
     bytes: u64,
 }
 
-async fn list(call: Call, State(connection): State<AdminConnection>) -> Result<Json<Vec<Topic>>, Problem> {
-    let cluster = connection.admin(&call)?.cluster().await.map_err(unreachable)?;
-    let topic = |topic: &TopicInfo| {
-        let sum = |of: fn(&PartitionView) -> u64| {
-            let own = cluster.partitions.iter().filter(|partition| partition.topic == topic.name);
-            own.map(of).fold(0, u64::saturating_add)
-        };
+impl Topic {
+    /// `partitions`: the partitions of all topics.
+    fn new(call: &Call, topic: &TopicInfo, partitions: &[PartitionView]) -> Self {
+        let own = partitions.iter().filter(|partition| partition.topic == topic.name);
+        let records = own.clone().map(|partition| partition.end_offset.saturating_sub(partition.start_offset));
+        let bytes = own.map(|partition| partition.bytes);
+
         Topic {
             name: topic.name.clone(),
             partitions: topic.partitions,
@@ -94,11 +94,16 @@ async fn list(call: Call, State(connection): State<AdminConnection>) -> Result<J
             key_index: topic.key_index,
             retain_seconds: topic.retention.age.map(|age| age.as_secs()),
             retain_bytes: topic.retention.bytes,
-            records: sum(|partition| partition.end_offset.saturating_sub(partition.start_offset)),
-            bytes: sum(|partition| partition.bytes),
+            records: records.fold(0, u64::saturating_add),
+            bytes: bytes.fold(0, u64::saturating_add),
         }
-    };
-    let mut topics: Vec<Topic> = cluster.topics.iter().map(topic).collect();
+    }
+}
+
+async fn list(call: Call, State(connection): State<AdminConnection>) -> Result<Json<Vec<Topic>>, Problem> {
+    let cluster = connection.admin(&call)?.cluster().await.map_err(unreachable)?;
+    let mut topics: Vec<Topic> =
+        cluster.topics.iter().map(|topic| Topic::new(&call, topic, &cluster.partitions)).collect();
     topics.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(Json(topics))
 }
@@ -156,6 +161,15 @@ struct PartitionOffsets {
     error: Option<String>,
 }
 
+impl PartitionOffsets {
+    fn new(partition: u32, offsets: Result<Range<u64>, LogError>) -> Self {
+        match offsets {
+            Ok(kept) => PartitionOffsets { partition, start: Some(kept.start), end: Some(kept.end), error: None },
+            Err(error) => PartitionOffsets { partition, start: None, end: None, error: Some(error.to_string()) },
+        }
+    }
+}
+
 async fn partitions(call: Call, Path(topic): Path<String>) -> Result<Json<Vec<PartitionOffsets>>, Problem> {
     let topic = topic.as_str();
     call.entrance().check_offsets(topic)?;
@@ -164,11 +178,7 @@ async fn partitions(call: Call, Path(topic): Path<String>) -> Result<Json<Vec<Pa
     let offsets =
         entrance::offsets_of_each(log, topic, &Vec::from_iter(0..count), call.consistency_without_session()).await?;
 
-    let row = |(partition, offsets): (u32, Result<Range<u64>, LogError>)| {
-        let (start, end) = offsets.as_ref().ok().map(|kept| (kept.start, kept.end)).unzip();
-        PartitionOffsets { partition, start, end, error: offsets.err().map(|error| error.to_string()) }
-    };
-    Ok(Json(Vec::from_iter((0..).zip(offsets).map(row))))
+    Ok(Json(Vec::from_iter((0..).zip(offsets).map(|(partition, offsets)| PartitionOffsets::new(partition, offsets)))))
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -33,7 +33,7 @@ pub enum RecordContent<'r> {
 }
 
 impl<'r> RecordContent<'r> {
-    /// `decoder`: that of the topic.
+    /// Classifies the value of a record. `decoder`: the decoder of the record's topic.
     pub fn of(decoder: &Decoder, record: &'r Record) -> Self {
         let event = decoder.event(&record.value);
         match str::from_utf8(&record.value) {
@@ -123,7 +123,7 @@ impl<'r> HeaderJson<'r> {
 }
 
 impl<'r> RecordJson<'r> {
-    /// Always with the value, and with `data` only for an event.
+    /// As [`RecordJson::new`], but always with the value, and with `data` only for an event.
     pub(crate) fn with_value(decoder: &Decoder, partition: u32, record: &'r Record) -> Self {
         let json = RecordJson::new(decoder, partition, record);
         let value = ValueJson::nullable(&record.value, record.null_value);
@@ -145,6 +145,7 @@ impl<'r> RecordJson<'r> {
         };
         let ValueJson { value: key, value_base64: key_base64, .. } =
             record.key.as_deref().map(ValueJson::of).unwrap_or_default();
+
         RecordJson {
             partition,
             offset: record.offset,
@@ -208,18 +209,13 @@ impl TryFrom<NewRecordJson> for NewRecord {
     type Error = String;
 
     fn try_from(json: NewRecordJson) -> Result<Self, String> {
-        let header = |header: NewHeader| -> Result<Header, String> {
-            let value = parse_value(header.value, header.value_base64, header.null_value)?;
-            let value = value.ok_or_else(|| format!("header {:?} has no value, and no `nullValue`", header.name))?;
-            Ok(Header { name: header.name, value, null_value: header.null_value })
-        };
         let missing = match json.event {
             Some(_) => "this is a decoded event: print it with --raw to append it",
             None => r#"missing field `value`; a null value is "nullValue":true"#,
         };
         Ok(NewRecord {
             key: parse_bytes("key", json.key, json.key_base64)?,
-            headers: json.headers.into_iter().flatten().map(header).collect::<Result<_, _>>()?,
+            headers: json.headers.into_iter().flatten().map(parse_header).collect::<Result<_, _>>()?,
             value: parse_value(json.value, json.value_base64, json.null_value)?.ok_or(missing)?,
             null_value: json.null_value,
             event_time_ms: json.event_time_ms,
@@ -227,7 +223,13 @@ impl TryFrom<NewRecordJson> for NewRecord {
     }
 }
 
-/// The bytes of a value, of which a null one has none. `None` if it is missing.
+fn parse_header(header: NewHeader) -> Result<Header, String> {
+    let value = parse_value(header.value, header.value_base64, header.null_value)?;
+    let value = value.ok_or_else(|| format!("header {:?} has no value, and no `nullValue`", header.name))?;
+    Ok(Header { name: header.name, value, null_value: header.null_value })
+}
+
+/// The bytes of a value. A null value has no bytes. `None`: the value is missing.
 fn parse_value(text: Option<String>, base64: Option<String>, is_null: bool) -> Result<Option<Bytes>, String> {
     match parse_bytes("value", text, base64)? {
         Some(_) if is_null => Err("both a value and `nullValue` are present".into()),

@@ -75,47 +75,77 @@ async fn stream_topic(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let log = call.log()?.clone();
-    let StreamRequest { partitions, only, topic_id, mut position, key } =
+    let StreamRequest { partitions, only, topic_id, position, key } =
         read_request(query, &headers, &log, &topic).await?;
     let restore_id = log.restore_id().map_err(|error| of_topic(&topic, &error))?;
-    let id_of = move |position: &Position| with_restore_id(format!("{}@{topic_id}", position.show(only)), restore_id);
     let records = follow::follow(&log, &topic, &partitions, &position, follow::OnTrim::Skip);
     let records = records.map_err(|error| of_topic(&topic, &error))?;
-    // A client that disconnects before the first record can resume here, too.
-    let begin = Event::default().id(id_of(&position));
+
     let decoder = call.services().decoder(&topic);
     let access_lost = {
         let call = call.clone();
         async move { call.access_lost(Right::Read(&topic)).await }
     };
-
-    let mut skipped = 0_u32;
     let records = records.take_until(node_stopping(log)).take_until(access_lost);
-    let events = records.flat_map(move |next| {
-        let mut gap = None;
-        let event = match next {
-            Ok(follow::PartitionRecord { partition, record }) => {
-                let expected = position.since(partition).map_or(position.next(partition), |_| record.offset);
-                gap = trimmed_event(partition, expected, record.offset);
-                position.advance(partition, record.offset);
-                let is_match = key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()));
-                skipped = if is_match { 0 } else { skipped + 1 };
-                if is_match {
-                    call.entrance().count_read(std::slice::from_ref(&record));
-                    Some(event(&decoder, partition, &record, &id_of(&position)))
-                } else {
-                    skipped.is_multiple_of(POSITION_EVERY).then(|| Event::default().id(id_of(&position)))
-                }
-            }
-            Err(error) => Some(Event::default().event("ended").data(error.to_string())),
-        };
-        stream::iter(gap.into_iter().chain(event).map(Ok::<_, Infallible>))
-    });
+
+    let mut encoder = EventEncoder { call, decoder, key, only, topic_id, restore_id, position, skipped: 0 };
+    // A client that disconnects before the first record can resume here, too.
+    let begin = Event::default().id(encoder.id());
+    let events =
+        records.flat_map(move |next| stream::iter(encoder.encode(next).into_iter().flatten().map(Ok::<_, Infallible>)));
     let events = stream::once(future::ready(Ok(begin))).chain(events);
 
     // A proxy that compresses the response would hold events back, too.
     let unbuffered = [(header::CACHE_CONTROL, "no-cache, no-transform"), (ACCEL_BUFFERING, "no")];
     Ok((unbuffered, Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE))).into_response())
+}
+
+/// Turns the records of one stream into events, and tracks the position of its client.
+struct EventEncoder {
+    call: Call,
+    decoder: Decoder,
+    /// Only records with this key are sent.
+    key: Option<String>,
+    /// See [`StreamRequest::only`].
+    only: Option<u32>,
+    topic_id: u32,
+    restore_id: u64,
+    position: Position,
+    /// Number of records with other keys since the last record that was sent.
+    skipped: u32,
+}
+
+impl EventEncoder {
+    /// The event id for the current position.
+    fn id(&self) -> String {
+        with_restore_id(format!("{}@{}", self.position.show(self.only), self.topic_id), self.restore_id)
+    }
+
+    /// The events for the next item of the stream. A record can have two: the report of a gap before it, and the record itself.
+    fn encode(&mut self, next: Result<follow::PartitionRecord, LogError>) -> [Option<Event>; 2] {
+        match next {
+            Ok(follow::PartitionRecord { partition, record }) => {
+                let expected = self.position.since(partition).map_or(self.position.next(partition), |_| record.offset);
+                let gap = trimmed_event(partition, expected, record.offset);
+                self.position.advance(partition, record.offset);
+                [gap, self.encode_record(partition, &record)]
+            }
+            Err(error) => [None, Some(Event::default().event("ended").data(error.to_string()))],
+        }
+    }
+
+    /// The event for a record. Records with other keys have none, except for the position after every [`POSITION_EVERY`] of them.
+    fn encode_record(&mut self, partition: u32, record: &Record) -> Option<Event> {
+        let is_match = self.key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()));
+        if !is_match {
+            self.skipped += 1;
+            return self.skipped.is_multiple_of(POSITION_EVERY).then(|| Event::default().id(self.id()));
+        }
+
+        self.skipped = 0;
+        self.call.entrance().count_read(std::slice::from_ref(record));
+        Some(event(&self.decoder, partition, record, &self.id()))
+    }
 }
 
 async fn read_request(
@@ -137,11 +167,6 @@ async fn read_request(
         _ => None,
     };
 
-    let read = |name: &str, text| {
-        let malformed = || Problem::malformed(name, "expected an offset, or PARTITION:OFFSET pairs such as 0:17,1:20");
-        let is_here = |position: &Position| position.is_within(&partitions);
-        Position::parse(text, only).filter(is_here).ok_or_else(malformed)
-    };
     // A client that has received nothing yet may send an empty id.
     let seen = headers.get("last-event-id").and_then(|id| id.to_str().ok()).filter(|seen| !seen.is_empty());
     let position = match (seen, query.from.as_deref()) {
@@ -153,7 +178,7 @@ async fn read_request(
                 let why = format!("it is a position in another topic, or in a deleted one with the name {topic}");
                 return Err(Problem::rule("Last-Event-ID", why));
             }
-            let position = read("Last-Event-ID", seen)?;
+            let position = parse_position("Last-Event-ID", seen, only, &partitions)?;
             if id.is_some() {
                 check_not_lost(log, topic, &partitions, &position, restore_id, "Last-Event-ID")?;
             }
@@ -162,7 +187,7 @@ async fn read_request(
         (None, Some("earliest")) => Position::default(),
         (None, None | Some("latest")) => ends(log, topic, &partitions).await?,
         (None, Some(text)) => {
-            let from = read("from", text)?;
+            let from = parse_position("from", text, only, &partitions)?;
             let mut position = from.clone();
             for partition in partitions.iter().filter(|partition| from.since(**partition).is_none()) {
                 // The query names the first offset to send, not the last one received.
@@ -175,6 +200,12 @@ async fn read_request(
     let field = if seen.is_some() { "Last-Event-ID" } else { "from" };
     check_not_past_end(log, topic, &partitions, &position, field).await?;
     Ok(StreamRequest { partitions, only, topic_id, position, key: query.key })
+}
+
+/// Parses the position in a field of a request. Refuses a position in other partitions than these.
+fn parse_position(field: &str, text: &str, only: Option<u32>, partitions: &[u32]) -> Result<Position, Problem> {
+    let malformed = || Problem::malformed(field, "expected an offset, or PARTITION:OFFSET pairs such as 0:17,1:20");
+    Position::parse(text, only).filter(|position| position.is_within(partitions)).ok_or_else(malformed)
 }
 
 /// Refuses a position after records that a restore has lost. The client would miss the new records at their offsets.
@@ -195,8 +226,8 @@ pub fn check_not_lost(
     })
 }
 
-/// Refuses a position past the end of a partition. It comes from an earlier topic with the same name, or from another
-/// cluster. The client would wait until the partition is as long, and miss all records before.
+/// Refuses a position past the end of a partition. Such a position comes from an earlier topic with the same name, or from
+/// another cluster. The client would wait until the partition is as long, and miss all records before.
 pub async fn check_not_past_end(
     log: &Log,
     topic: &str,
@@ -204,24 +235,27 @@ pub async fn check_not_past_end(
     position: &Position,
     field: &str,
 ) -> Result<(), Problem> {
-    let check = |partition: u32| async move {
-        let next = position.next(partition);
-        if next == 0 || log.offsets(topic, partition, Consistency::Stale).await.is_ok_and(|kept| next <= kept.end) {
-            return Ok(());
-        }
-        // Perhaps this replica only lags. Without a majority that is unknown, and the client waits.
-        match log.offsets(topic, partition, Consistency::Linearizable).await {
-            Ok(Range { end, .. }) if next > end => {
-                let why = format!("offset {next} is past the end of {topic}/{partition}, which is {end}");
-                Err(Problem::rule(field, why))
-            }
-            _ => Ok(()),
-        }
-    };
+    let check = |partition: u32| check_next_offset(log, topic, partition, position.next(partition), field);
     future::try_join_all(partitions.iter().copied().map(check)).await.map(drop)
 }
 
-/// The position after the last records of partitions. One that is down gets the present time, unless all are.
+/// Refuses an offset past the end of one partition.
+async fn check_next_offset(log: &Log, topic: &str, partition: u32, next: u64, field: &str) -> Result<(), Problem> {
+    if next == 0 || log.offsets(topic, partition, Consistency::Stale).await.is_ok_and(|kept| next <= kept.end) {
+        return Ok(());
+    }
+
+    // Perhaps this replica only lags. Without a majority that is unknown, and the client waits.
+    match log.offsets(topic, partition, Consistency::Linearizable).await {
+        Ok(Range { end, .. }) if next > end => {
+            let why = format!("offset {next} is past the end of {topic}/{partition}, which is {end}");
+            Err(Problem::rule(field, why))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The position after the last records of partitions. A partition that is down gets the present time. Fails if all are down.
 pub async fn ends(log: &Log, topic: &str, partitions: &[u32]) -> Result<Position, Problem> {
     let now = log.env().clock.now();
     let offsets = offsets_of_each(log, topic, partitions, Consistency::Stale).await;

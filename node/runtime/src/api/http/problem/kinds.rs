@@ -1,4 +1,5 @@
 //! The kinds of problems that every node has, and how a program describes its own.
+use crate::config::ConfigError;
 use axum::http::StatusCode;
 use tonic::Code;
 
@@ -78,17 +79,23 @@ impl ProblemKinds {
     }
 
     /// Refuses kinds that are invalid, or that hide each other.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
         for ProblemKind { name, status, .. } in &self.0 {
             let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
             if name.is_empty() || !name.bytes().all(is_allowed) {
-                return Err(format!("invalid name of a problem {name:?}: expected a-z, 0-9 and '-'"));
+                return Err(ConfigError::Http(format!(
+                    "invalid name of a problem {name:?}: expected a-z, 0-9 and '-'"
+                )));
             }
             if !(status.is_client_error() || status.is_server_error()) {
-                return Err(format!("problem {name:?} has the status {status}: expected 400 to 599"));
+                return Err(ConfigError::Http(format!(
+                    "problem {name:?} has the status {status}: expected 400 to 599"
+                )));
             }
             if self.all().filter(|kind| kind.name == *name).count() > 1 {
-                return Err(format!("there is already a problem named {name:?}: choose another name"));
+                return Err(ConfigError::Http(format!(
+                    "there is already a problem named {name:?}: choose another name"
+                )));
             }
         }
         Ok(())

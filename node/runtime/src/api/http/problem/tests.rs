@@ -27,7 +27,7 @@ fn kinds_are_valid_and_unique() {
         (vec![ProblemKind { name: "Sold out", ..SOLD_OUT }], "invalid name"),
         (vec![ProblemKind { status: StatusCode::OK, ..SOLD_OUT }], "expected 400 to 599"),
     ] {
-        let refusal = ProblemKinds(kinds).check().expect_err(why);
+        let refusal = ProblemKinds(kinds).check().expect_err(why).to_string();
         assert!(refusal.contains(why), "{refusal}");
     }
 }
