@@ -6,8 +6,8 @@
 //!    └── after an error, a restart or a failover
 //! ```
 //!
-//! The cluster stores nothing about a projection. So a retention does not wait for it, and to delete its rows and its
-//! position builds it again.
+//! The cluster stores nothing about a projection, so the retention of a topic does not wait for it. To build a projection
+//! again, delete its rows and its position.
 use crate::{
     config::NodeConfig,
     engine::{calls::Services, leader::loops::LoopReporter},
@@ -73,11 +73,11 @@ pub enum RunsOn {
 /// Up to 1000 consecutive events of one partition.
 #[non_exhaustive]
 pub struct Batch<P: Projection> {
-    /// In order.
+    /// The events, in the order of their offsets.
     pub events: Vec<Received<<P::Source as Contract>::Event>>,
     /// The position before these events.
     pub previous: String,
-    /// The position after them: a short text with the offsets of all partitions.
+    /// The position after these events: a short text with the offsets of all partitions.
     pub position: String,
 }
 
@@ -120,6 +120,7 @@ impl Position {
         if stored.is_empty() {
             return Ok(start);
         }
+
         let stored: Position =
             serde_json::from_str(stored).map_err(|_| format!("invalid position {stored:?}: {REMEDY}"))?;
         // A restored cluster has a new id.
@@ -127,6 +128,7 @@ impl Position {
         if is_other_cluster || stored.topic != start.topic || stored.offsets.len() != start.offsets.len() {
             return Err(format!("its position belongs to another cluster, or another topic: {REMEDY}").into());
         }
+
         for (partition, offset) in (0..).zip(stored.offsets.clone()) {
             log.check_offset(source, partition, offset, stored.restore)
                 .map_err(|error| format!("{error}; {REMEDY}"))?;
@@ -134,6 +136,7 @@ impl Position {
                 return Err(format!("its position is beyond the end of {source}/{partition}: {REMEDY}").into());
             }
         }
+
         Ok(Position { offsets: stored.offsets, ..start })
     }
 }
@@ -153,30 +156,19 @@ where
 {
     let errors = metrics::counter!(PROJECTION_ERRORS.name, "projection" => P::NAME);
     async move {
-        let belongs_here = |log: &&Log| {
-            let leads = || log.partition(P::Source::NAME, 0).is_ok_and(|first| first.leader_term().is_some());
-            !log.is_stopping() && (P::RUNS_ON == RunsOn::AllNodes || leads())
-        };
         let mut pauses = PAUSES;
         loop {
             // A failing projection leaves the node ready: its services work.
             let reporter = services.loops().register(format!("projection {}", P::NAME), true);
-            let log = loop {
-                match services.log().ok().filter(|log| log.topic(P::Source::NAME).is_some()) {
-                    Some(log) if belongs_here(&log) => break log,
-                    Some(_) => reporter.report(true, "runs on another node".into()),
-                    None => reporter.report(true, format!("waits for the service {}", P::Source::NAME)),
-                }
-                progress.send_replace(Vec::new());
-                sleep(POLL_INTERVAL).await;
-            };
+            let log = await_turn::<P>(&services, &reporter, &progress).await;
+
             let work = async {
                 tokio::fs::create_dir_all(&*dir).await?;
                 follow(timeout(TIMEOUT, open.clone()(dir.clone())).await??, log, &reporter, &progress, &mut pauses)
                     .await
             };
             let moved = async {
-                while belongs_here(&log) {
+                while belongs_here::<P>(log) {
                     sleep(POLL_INTERVAL).await;
                 }
             };
@@ -187,12 +179,52 @@ where
                     Err(panic) => format!("it panicked: {}", panic_message(&*panic)),
                 },
             };
+
             errors.increment(1);
             tracing::warn!(projection = P::NAME, error, "a projection has failed, and will be opened again");
             reporter.report(true, format!("retries after an error: {error}"));
             sleep(pauses.next_pause()).await;
         }
     }
+}
+
+/// Whether this node has to run the projection now.
+fn belongs_here<P: Projection>(log: &Log) -> bool {
+    let leads = || log.partition(P::Source::NAME, 0).is_ok_and(|first| first.leader_term().is_some());
+    !log.is_stopping() && (P::RUNS_ON == RunsOn::AllNodes || leads())
+}
+
+/// Waits until the source exists and the projection belongs on this node.
+async fn await_turn<'a, P: Projection>(
+    services: &'a Services,
+    reporter: &LoopReporter,
+    progress: &Progress,
+) -> &'a Log {
+    loop {
+        match services.log().ok().filter(|log| log.topic(P::Source::NAME).is_some()) {
+            Some(log) if belongs_here::<P>(log) => return log,
+            Some(_) => reporter.report(true, "runs on another node".into()),
+            None => reporter.report(true, format!("waits for the service {}", P::Source::NAME)),
+        }
+        progress.send_replace(Vec::new());
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The offsets of a projection, as the list of consumers shows them.
+fn consumer_offsets<P: Projection>(log: &Log, position: &Position) -> Vec<ConsumerOffset> {
+    let name = match P::RUNS_ON {
+        RunsOn::AllNodes => format!("{}@{}", P::NAME, log.node()),
+        RunsOn::OneNode => P::NAME.to_owned(),
+    };
+    let offsets = (0..).zip(&position.offsets).map(|(partition, offset)| ConsumerOffset {
+        kind: "projection",
+        name: name.clone(),
+        topic: P::Source::NAME.into(),
+        partition,
+        offset: *offset,
+    });
+    offsets.collect()
 }
 
 /// Applies all events after the stored position, until there is an error.
@@ -206,24 +238,15 @@ async fn follow<P: Projection>(
     let topic = P::Source::NAME;
     let mut stored = timeout(TIMEOUT, projection.position()).await??;
     let mut position = Position::resume(log, topic, &stored).await?;
-    let name = match P::RUNS_ON {
-        RunsOn::AllNodes => format!("{}@{}", P::NAME, log.node()),
-        RunsOn::OneNode => P::NAME.to_owned(),
-    };
-    let of_partition = |(partition, offset)| ConsumerOffset {
-        kind: "projection",
-        name: name.clone(),
-        topic: topic.into(),
-        partition,
-        offset,
-    };
-    progress.send_replace((0..).zip(position.offsets.clone()).map(of_partition).collect());
+    progress.send_replace(consumer_offsets::<P>(log, &position));
+
     let mut pages = stream::SelectAll::new();
     for (partition, offset) in (0..).zip(&position.offsets) {
         pages.push(
             log.subscribe(topic, partition, *offset)?.into_stream().map_ok(move |page| (partition, page)).boxed(),
         );
     }
+
     loop {
         reporter.report(true, format!("at offsets {:?} of {topic}", position.offsets));
         let (partition, page) = pages.next().await.ok_or("the subscription has ended")??;
@@ -235,6 +258,7 @@ async fn follow<P: Projection>(
                 events.push(event.map_err(|error| format!("{topic}/{partition} at {}: {error}", record.offset))?);
                 position.offsets[partition as usize] = record.offset + 1;
             }
+
             let previous = std::mem::replace(&mut stored, serde_json::to_string(&position)?);
             timeout(TIMEOUT, projection.apply(Batch { events, previous, position: stored.clone() })).await??;
             progress.send_modify(|all| all[partition as usize].offset = position.offsets[partition as usize]);

@@ -51,7 +51,7 @@ pub struct Registry {
     pub(crate) effects: Arc<EffectFunctions>,
     /// The error for a name that was used twice.
     duplicate: Option<String>,
-    /// These two are set by simulations.
+    /// Only simulations set `observer` and `time_floor`.
     pub(crate) observer: Option<Observer>,
     pub(crate) time_floor: Option<TimeFloor>,
     pub(crate) config: ServiceConfig,
@@ -128,7 +128,7 @@ impl Registry {
         })
     }
 
-    /// Puts these services in the place of those with the same names on a simulated node.
+    /// Replaces the services of a simulated node by the services of this registry that have the same names.
     #[cfg(feature = "testing")]
     pub(crate) fn replace_in(&self, registry: Registry) -> Registry {
         self.hosts().fold(registry, |mut all, host| {
@@ -137,9 +137,8 @@ impl Registry {
         })
     }
 
-    /// Checks what does not depend on the configuration.
+    /// Checks the names, sources and effects of the services. These do not depend on the configuration.
     pub(crate) fn check_services(&self) -> Result<(), ConfigError> {
-        let refuse = |text: String| Err(ConfigError::Services(text));
         for (name, host) in &self.hosts {
             if [NO_SERVICES, ALERTS].contains(name) {
                 return refuse(format!("a service cannot be named {name:?}: that name is reserved"));
@@ -147,6 +146,7 @@ impl Registry {
             if let Err(error) = check_name(name) {
                 return refuse(format!("invalid name of a service: {error}"));
             }
+
             for source in host.listens() {
                 // The topics of the nodes begin with an underscore.
                 if let Err(error) = check_topic_name(source.strip_prefix('_').unwrap_or(source)) {
@@ -157,6 +157,7 @@ impl Registry {
                 return refuse(format!("service {name:?}: {why}"));
             }
         }
+
         let orphan = self.effects.keys().find(|(service, _)| !self.hosts.contains_key(service));
         let orphan =
             orphan.map(|(service, effect)| format!("the effect {effect:?} needs the service {service:?}: add it"));
@@ -177,8 +178,8 @@ impl Registry {
 
     /// Checks that each service can run with this configuration, and that each setting finds its service.
     fn check(&self, config: &Config) -> Result<(), ConfigError> {
-        let refuse = |text: String| Err(ConfigError::Services(text));
         self.check_services()?;
+
         for (name, host) in &self.hosts {
             let partitions = host.partitions;
             let limit = config.limits.partitions;
@@ -188,6 +189,7 @@ impl Registry {
                 ));
             }
         }
+
         if let Some(name) = self.max_ages.keys().find(|name| self.listens(name).is_empty()) {
             return refuse(format!("max_age is set for {name:?}, but no service with this name listens to a topic"));
         }
@@ -220,6 +222,11 @@ impl Registry {
         self.enabled.get().into_iter().flatten().copied()
     }
 
+    /// The services that this node runs.
+    fn enabled_hosts(&self) -> impl Iterator<Item = &Arc<ServiceHost>> {
+        self.enabled_services().filter_map(|name| self.hosts.get(name))
+    }
+
     /// Status of the background loops of this node.
     pub(crate) fn loops(&self) -> Vec<LoopStatus> {
         self.loops.status()
@@ -232,18 +239,16 @@ impl Registry {
 
     /// The dead letters of each partition that this node leads, with service and partition number.
     pub(crate) fn dead_letters(&self) -> Vec<(&'static str, u32, DeadLetters)> {
-        let enabled = self.enabled_services().filter_map(|name| self.hosts.get(name));
-        let of = |host: &Arc<ServiceHost>| {
-            let name = host.name();
-            host.dead_letters().into_iter().map(move |(partition, letters)| (name, partition, letters))
-        };
-        enabled.flat_map(of).collect()
+        let mut all = Vec::new();
+        for host in self.enabled_hosts() {
+            all.extend(host.dead_letters().into_iter().map(|(partition, letters)| (host.name(), partition, letters)));
+        }
+        all
     }
 
-    /// What waits in each partition that this node leads.
+    /// The backlog of each partition that this node leads.
     pub(crate) fn backlogs(&self) -> Vec<Backlog> {
-        let enabled = self.enabled_services().filter_map(|name| self.hosts.get(name));
-        enabled.flat_map(|host| host.backlogs(self.config.keep)).collect()
+        self.enabled_hosts().flat_map(|host| host.backlogs(self.config.keep)).collect()
     }
 
     pub(crate) fn host(&self, service: &str) -> Option<&Arc<ServiceHost>> {
@@ -266,7 +271,7 @@ impl Registry {
     }
 
     /// Configures a log, before it is opened, to store the state of these services and to pass on calls to them.
-    /// `config.services` selects them, as the setting `services` does. Afterwards it has their names, which the node announces.
+    /// `config.services` selects the services, as the setting `services` does. Afterwards it holds their names, which the node announces.
     ///
     /// # Errors
     /// The configuration names a service that is not in this registry. Two services have the same name. A service has an
@@ -289,6 +294,7 @@ impl Registry {
             unreachable!("a registry is used for one start of a node");
         }
         config.builds = enabled.values().map(|host| host.build()).collect();
+
         if !enabled.is_empty() {
             let keep = self.config.keep;
             let observer = self.observer.clone();
@@ -297,6 +303,7 @@ impl Registry {
                 Some(enabled.get(topic)?.machine(id.partition(), keep, observer.clone(), halter.clone()))
             });
         }
+
         let registry = Arc::new(self.clone());
         config.calls = Calls::new(move |call| Box::pin(registry.clone().answer_call(call)));
         Ok(())
@@ -307,7 +314,8 @@ impl Registry {
         let call = pb::ServiceCall::decode(call).map_err(|error| format!("invalid call: {error}"))?;
         if let Some(service_call::What::Group(call)) = call.what {
             let call = Message::decode(call).map_err(|error| format!("invalid call: {error}"))?;
-            return Ok(self.group_mailbox.ask(call).await?.encode_to_vec().into());
+            let answer = self.group_mailbox.ask(call).await.map_err(|error| error.to_string())?;
+            return Ok(answer.encode_to_vec().into());
         }
         Ok(self.execute(call).await.encode_to_vec().into())
     }
@@ -337,7 +345,7 @@ impl Registry {
             unreachable!("a registry is used for one start of a node");
         }
 
-        for host in self.enabled_services().filter_map(|name| self.hosts.get(name)) {
+        for host in self.enabled_hosts() {
             host.clone().start(Arc::new(LeaderContext {
                 log: log.clone(),
                 loops: self.loops.clone(),
@@ -358,6 +366,7 @@ impl Registry {
             replication: self.config.replication,
             ..NewTopic::new(name, partitions)
         };
+
         while !log.is_stopping() && log.topic(name).is_none() {
             if count_nodes(&log, name).is_some_and(|nodes| nodes >= self.needed_nodes(&log, name)) {
                 match log.create_topic(new.clone()).await {
@@ -401,23 +410,23 @@ impl Registry {
         self.enabled_services().filter(|name| log.topic(name).is_none()).collect()
     }
 
-    /// A readiness check for each of these. One that waits for more nodes must not take the traffic from the other services.
+    /// A readiness check for each service without a topic. A service that waits for more nodes must not make the node unready for
+    /// the other services.
     pub(crate) fn check_waiting_services(&self, log: &Log) -> Vec<Readiness> {
         let waiting = self.waiting_services(log);
         let has_others = waiting.len() < self.enabled_services().count();
-        let check = |name: &str| {
-            let shortage = self.describe_shortage(name);
-            Readiness {
-                name: format!("service {name}"),
-                ok: has_others && shortage.is_some(),
-                detail: shortage.unwrap_or_else(|| "its topic does not exist yet".into()),
-            }
-        };
-        waiting.into_iter().map(check).collect()
+        waiting.into_iter().map(|name| self.check_waiting_service(name, has_others)).collect()
     }
-}
 
-impl Registry {
+    fn check_waiting_service(&self, name: &str, has_others: bool) -> Readiness {
+        let shortage = self.describe_shortage(name);
+        Readiness {
+            name: format!("service {name}"),
+            ok: has_others && shortage.is_some(),
+            detail: shortage.unwrap_or_else(|| "its topic does not exist yet".into()),
+        }
+    }
+
     /// Applies the logs of a backup to these services, as a new node would, and compares the states with the hashes in the logs.
     /// It calls neither `decide` nor effects. The state of one partition at a time is in memory. Blocks its thread.
     ///
@@ -427,14 +436,15 @@ impl Registry {
         let scratch = tempfile::tempdir()
             .map_err(|error| BackupError::Refused(format!("cannot create a temporary directory: {error}")))?;
         let backup = BackupReplay::open(&Env::real().disk, dir, scratch.path())?;
+
         let mut results = Vec::new();
         for (service, id) in backup.partitions() {
             if let Some(host) = self.host(service) {
-                results.push(
-                    Rehearsal::new(host.service.clone(), id.partition()).run(&backup, (service, id), progress).await?,
-                );
+                let rehearsal = Rehearsal::new(host.service.clone(), id.partition());
+                results.push(rehearsal.run(&backup, service, id, progress).await?);
             }
         }
+
         if results.is_empty() {
             let mut found: Vec<_> = backup.partitions().map(|(service, _)| service).collect();
             found.dedup();
@@ -445,6 +455,10 @@ impl Registry {
         }
         Ok(results)
     }
+}
+
+fn refuse(why: String) -> Result<(), ConfigError> {
+    Err(ConfigError::Services(why))
 }
 
 /// Whether a service is in the configured list. An empty list contains all.

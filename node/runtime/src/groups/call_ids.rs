@@ -3,6 +3,7 @@
 //!
 //! **Invariant**: a coordinator executes a call once, and none that is over or was meant for an earlier term. The next coordinator may
 //! execute it again for a sender that still waits. The call then finds its own result, and changes at most a fence.
+use super::AttemptError;
 use corduroy_log::{NodeId, Term};
 use corduroy_proto::groups::{GroupAnswer, GroupCallId};
 use std::{
@@ -53,8 +54,14 @@ impl Drop for OpenCall<'_> {
     }
 }
 
-/// A start of a node, and the number of a call since then.
-type CallNumber = (u64, u64);
+/// Orders the calls of one node.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct CallNumber {
+    /// The start of the node.
+    boot: u64,
+    /// The number of the call since that start.
+    number: u64,
+}
 
 /// The answers that a coordinator has given to calls that may still be open.
 #[derive(Default)]
@@ -71,21 +78,22 @@ struct Sender {
 }
 
 impl AnsweredCalls {
-    /// Answers an attempt in this term. Calls `execute` only for the first one of its call. The error says why it is not executed.
+    /// Answers an attempt in this term. Calls `execute` only for the first attempt of a call.
     pub(super) fn answer(
         &mut self,
         id: GroupCallId,
         term: Term,
         execute: impl FnOnce() -> GroupAnswer,
-    ) -> Result<GroupAnswer, String> {
-        let number = (id.boot, id.number);
+    ) -> Result<GroupAnswer, AttemptError> {
+        let number = CallNumber { boot: id.boot, number: id.number };
         let sender = self.senders.entry(id.node).or_default();
         if id.term < term || number < sender.first_open {
-            return Err(format!("the call is over, or was sent before term {term}"));
+            return Err(AttemptError::Outdated { term });
         }
 
-        sender.first_open = sender.first_open.max((id.boot, id.first_open));
+        sender.first_open = sender.first_open.max(CallNumber { boot: id.boot, number: id.first_open });
         sender.answers = sender.answers.split_off(&sender.first_open);
+
         let answer = sender.answers.entry(number).or_insert_with(|| {
             self.unstored.push((id.node, number));
             execute()

@@ -62,7 +62,7 @@ fn find<'d>(draft: &'d Draft<'_>, sender: &Member) -> Result<&'d Member, Verdict
     member.filter(|_| draft.group.classic.is_some()).ok_or(Verdict::UnknownMember)
 }
 
-/// Checks that the sender is a member of the current generation, and returns that.
+/// Checks that the sender is a member of the current generation, and returns the state of the group.
 fn check(draft: &Draft<'_>, sender: &Member, generation: i32) -> Result<ClassicGroup, Verdict> {
     find(draft, sender)?;
     Some(state(draft)).filter(|state| state.generation == generation).ok_or(Verdict::OldGeneration)
@@ -76,7 +76,7 @@ fn state_mut<'d>(draft: &'d mut Draft<'_>) -> &'d mut ClassicGroup {
     draft.group.to_mut().classic.get_or_insert_default()
 }
 
-/// An answer that is no success, although the changes of its step are kept.
+/// An answer with a verdict other than `Ok`. Unlike an error, it keeps the changes of its step.
 fn interim(verdict: Verdict) -> Answer {
     Ok(GroupAnswer { verdict: verdict.into(), ..GroupAnswer::default() })
 }
@@ -85,6 +85,7 @@ fn supports(member: &Member, protocol: &str) -> bool {
     member.protocols.iter().any(|own| own.name == protocol)
 }
 
+/// Whether the current phase has lasted longer than the rebalance timeouts of all members.
 fn is_overdue(draft: &Draft<'_>) -> bool {
     draft.group.members.iter().all(|member| draft.phase_age.as_millis() >= member.rebalance_timeout_ms.into())
 }
@@ -98,6 +99,7 @@ fn join(draft: &mut Draft<'_>, sender: &Member, request: &ClassicJoin) -> Answer
     if old.as_ref().is_none_or(|old| old.join_id != sender.join_id) {
         admit(draft, sender, old, &request.protocol_type)?;
     }
+
     let ClassicGroup { is_rebalancing, leader, .. } = state(draft);
     let is_complete = draft.group.members.iter().all(|member| member.has_joined)
         && (!leader.is_empty() || draft.phase_age >= FIRST_DELAY);
@@ -107,18 +109,19 @@ fn join(draft: &mut Draft<'_>, sender: &Member, request: &ClassicJoin) -> Answer
         }
         begin_generation(draft);
     }
+
     // The next rebalance may have begun. A cooperative member must not miss a generation, so it gets this one first.
     let ClassicGroup { leader, is_assigned, .. } = state(draft);
     let mut answer =
         draft.answer(if leader == sender.id && !is_assigned { draft.group.members.clone() } else { Vec::new() });
-    if let Some(told) = answer.group.as_mut().and_then(|group| group.classic.as_mut()).filter(|_| is_assigned) {
+    if let Some(reported) = answer.group.as_mut().and_then(|group| group.classic.as_mut()).filter(|_| is_assigned) {
         // A static member that has replaced the leader must not assign the partitions again.
-        told.leader = if before.leader == sender.id { String::new() } else { before.leader };
+        reported.leader = if before.leader == sender.id { String::new() } else { before.leader };
     }
     Ok(answer)
 }
 
-/// Takes a new request to join. It needs a rebalance, unless the current generation fits it.
+/// Handles a new request to join. Begins a rebalance, unless the current generation fits the request.
 fn admit(draft: &mut Draft<'_>, sender: &Member, old: Option<Member>, protocol_type: &str) -> Result<(), Verdict> {
     let current = state(draft);
     let others = || draft.group.members.iter().filter(|member| old.as_ref().is_none_or(|old| old.id != member.id));
@@ -127,14 +130,9 @@ fn admit(draft: &mut Draft<'_>, sender: &Member, old: Option<Member>, protocol_t
     {
         return Err(Verdict::OtherProtocol);
     }
-    let fits = |old: &Member| match old.id == sender.id {
-        // A leader joins again to ask for a rebalance, because it has seen the topics change.
-        true => old.protocols == sender.protocols && !(current.is_assigned && current.leader == old.id),
-        false => {
-            current.is_assigned && old.subscriptions == sender.subscriptions && supports(sender, &current.protocol)
-        }
-    };
-    let is_rebalancing = current.is_rebalancing || !old.as_ref().is_some_and(fits);
+
+    let is_rebalancing =
+        current.is_rebalancing || !old.as_ref().is_some_and(|old| fits_generation(&current, old, sender));
     if !current.is_rebalancing {
         draft.phase_age = Duration::ZERO;
     }
@@ -144,6 +142,7 @@ fn admit(draft: &mut Draft<'_>, sender: &Member, old: Option<Member>, protocol_t
         _ => current.leader.clone(),
     };
     *state_mut(draft) = ClassicGroup { protocol_type: protocol_type.into(), leader, is_rebalancing, ..current };
+
     if let Some(replaced) = old.as_ref().filter(|old| old.id != sender.id) {
         draft.group.to_mut().members.retain(|member| member.id != replaced.id);
         draft.raise_fence(0);
@@ -156,13 +155,28 @@ fn admit(draft: &mut Draft<'_>, sender: &Member, old: Option<Member>, protocol_t
     Ok(())
 }
 
+/// Whether the current generation can go on when `sender` joins in the place of the member `old`.
+fn fits_generation(current: &ClassicGroup, old: &Member, sender: &Member) -> bool {
+    if old.id == sender.id {
+        // A leader joins again to ask for a rebalance, because it has seen the topics change.
+        old.protocols == sender.protocols && !(current.is_assigned && current.leader == old.id)
+    } else {
+        current.is_assigned && old.subscriptions == sender.subscriptions && supports(sender, &current.protocol)
+    }
+}
+
 /// Begins a generation of the members that have joined, of which there is at least one.
 fn begin_generation(draft: &mut Draft<'_>) {
     draft.raise_fence(0);
     let old = state(draft);
+
     let members = &mut draft.group.to_mut().members;
     members.retain(|member| member.has_joined);
-    members.iter_mut().for_each(|member| (member.has_joined, member.assignment) = (false, None));
+    for member in members.iter_mut() {
+        member.has_joined = false;
+        member.assignment = None;
+    }
+
     let leader = members.iter().find(|member| member.id == old.leader).unwrap_or(&members[0]);
     let common = leader.protocols.iter().find(|protocol| members.iter().all(|member| supports(member, &protocol.name)));
     *state_mut(draft) = ClassicGroup {
@@ -192,17 +206,19 @@ fn sync(draft: &mut Draft<'_>, sender: &Member, generation: i32, request: &Class
         }
         _ => return Err(Verdict::Wait),
     }
+
     Ok(draft.answer(vec![find(draft, sender)?.clone()]))
 }
 
 fn commit(draft: &mut Draft<'_>, sender: &Member, generation: i32, request: &FenceRequest) -> Answer {
-    // A consumer that chooses its partitions itself, or a tool.
+    // The sender is no member: it is a consumer that chooses its partitions itself, or a tool.
     let is_alone = generation < 0 && draft.group.members.is_empty();
     if !is_alone
         && let ClassicGroup { is_assigned: false, is_rebalancing: false, .. } = check(draft, sender, generation)?
     {
         return Err(Verdict::Rebalancing);
     }
+
     let is_new = draft.group.fence == 0;
     if is_new {
         state_mut(draft);
@@ -210,6 +226,7 @@ fn commit(draft: &mut Draft<'_>, sender: &Member, generation: i32, request: &Fen
     if is_new || request.above > draft.group.fence || draft.now.log_time.0 > draft.group.used_at + USE_STEP {
         draft.raise_fence(request.above);
     }
+
     draft.add_topics(&request.topics);
     Ok(draft.answer(Vec::new()))
 }

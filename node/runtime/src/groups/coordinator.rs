@@ -17,7 +17,7 @@ use std::{
 };
 
 const MAX_MEMBERS: usize = 1000;
-/// Bytes of all groups together. Those of one consumer may have a [share](is_fair_share).
+/// Bytes of all groups together. The groups of one consumer may have a [share](is_fair_share).
 pub(super) const TOTAL_BYTES: usize = 64 << 20;
 /// A group counts in whole multiples of this, so there are at most 16,384.
 const UNIT_BYTES: usize = 4 << 10;
@@ -95,7 +95,7 @@ impl Draft<'_> {
     }
 }
 
-/// A group, and what is not stored of it. All times are [`Now::uptime`], so a new coordinator gives everybody a whole timeout.
+/// A group, and its state that is not stored. All times are [`Now::uptime`], so a new coordinator gives each member a whole timeout.
 #[derive(Debug, Default)]
 struct Entry {
     group: Group,
@@ -148,11 +148,13 @@ impl Coordinator {
             Some(Action::Remove(fence)) => self.remove(&call.group, *fence),
             _ => self.step(call, now),
         };
+
         if let (Some(entry), Some(sender)) = (self.entries.get_mut(&call.group), &call.member)
             && entry.group.members.iter().any(|member| member.id == sender.id)
         {
             entry.seen_at.insert(sender.id.clone(), now.uptime);
         }
+
         answer.unwrap_or_else(|verdict| GroupAnswer { verdict: verdict.into(), ..GroupAnswer::default() })
     }
 
@@ -167,6 +169,7 @@ impl Coordinator {
             (Some(action), Some(member)) => classic::handle(&mut draft, member, call.generation, action),
             _ => Err(Verdict::Unsupported),
         }?;
+
         if let Cow::Owned(group) = draft.group {
             self.check_growth(entry, &group)?;
             self.replace(group, now);
@@ -178,6 +181,7 @@ impl Coordinator {
         if new.members.len() > MAX_MEMBERS || new.encoded_len() > self.max_bytes.max(old.group.encoded_len()) {
             return Err(Verdict::GroupTooLarge);
         }
+
         let growth = counted_bytes(new).saturating_sub(old.bytes);
         let own = self
             .entries
@@ -191,12 +195,14 @@ impl Coordinator {
     }
 
     fn replace(&mut self, group: Group, now: Now) {
-        let phase = |group: &Group| group.classic.as_ref().map(|classic| (classic.generation, classic.is_rebalancing));
         self.changed.insert(group.name.clone());
         let entry = self.entries.entry(group.name.clone()).or_default();
+
+        let phase = |group: &Group| group.classic.as_ref().map(|classic| (classic.generation, classic.is_rebalancing));
         if phase(&group) != phase(&entry.group) {
             entry.phase_began = now.uptime;
         }
+
         entry.seen_at = group.members.iter().filter_map(|member| entry.seen_at.remove_entry(&member.id)).collect();
         entry.group = Group { used_at: now.log_time.0, ..group };
         entry.bytes = counted_bytes(&entry.group);
@@ -215,6 +221,7 @@ impl Coordinator {
                 changed.push(group);
             }
         }
+
         changed.into_iter().for_each(|group| self.replace(group, now));
     }
 

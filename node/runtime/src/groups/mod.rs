@@ -32,7 +32,7 @@ pub(crate) use self::{coordinator::summary, offsets::ResetTo};
 
 use self::call_ids::{OpenCall, SentCalls};
 use corduroy_log::{
-    LeaderSearch, Leadership, LimitUsage, Log, LogError, NewTopic, check_cursor_name,
+    CallError, LeaderSearch, Leadership, LimitUsage, Log, LogError, NewTopic, Term, check_cursor_name,
     world::{self, Instant},
 };
 use corduroy_proto::{
@@ -57,7 +57,35 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for one attempt. The coordinator may be cut off.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Envelope = (GroupCall, oneshot::Sender<Result<GroupAnswer, String>>);
+/// Why an attempt of a call has got no answer from the coordinator. The caller repeats the call.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum AttemptError {
+    #[error("the node is starting")]
+    Starting,
+    #[error("the node is busy or stopping")]
+    Busy,
+    #[error("the node is stopping")]
+    Stopping,
+    #[error("{}/0 has no leader", TOPIC)]
+    NoLeader,
+    #[error("no answer")]
+    Timeout,
+    #[error("the call is over, or was sent before term {term}")]
+    Outdated { term: Term },
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+}
+
+/// A call in the mailbox of the coordinator.
+#[derive(Debug)]
+struct Envelope {
+    call: GroupCall,
+    reply: oneshot::Sender<Result<GroupAnswer, AttemptError>>,
+}
 
 /// The way to the coordinator's task on this node, and the calls that this node has sent to any coordinator.
 #[derive(Clone, Debug, Default)]
@@ -78,22 +106,19 @@ impl Mailbox {
         }
     }
 
-    /// The error says why this node cannot answer now.
-    pub(crate) async fn ask(&self, call: GroupCall) -> Result<GroupAnswer, String> {
+    /// Passes a call to the coordinator's task on this node, and waits for its answer.
+    pub(crate) async fn ask(&self, call: GroupCall) -> Result<GroupAnswer, AttemptError> {
         let (reply, answer) = oneshot::channel();
-        self.task
-            .get()
-            .ok_or("the node is starting")?
-            .try_send((call, reply))
-            .map_err(|_| "the node is busy or stopping")?;
-        answer.await.map_err(|_| "the node is stopping")?
+        let task = self.task.get().ok_or(AttemptError::Starting)?;
+        task.try_send(Envelope { call, reply }).map_err(|_| AttemptError::Busy)?;
+        answer.await.map_err(|_| AttemptError::Stopping)?
     }
 }
 
 /// Why a call for a group has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupError {
-    /// The coordinator has refused it.
+    /// The coordinator has refused the call.
     #[error("{}", explain(*.0))]
     Refused(Verdict),
     /// The name is invalid, or the coordinator or a partition is not available.
@@ -144,12 +169,12 @@ impl Groups {
 
             let open = (!is_read).then(|| self.mailbox.sent.begin());
             let began = Instant::now();
-            // Only its pauses are used. An attempt goes to the known leader, because its id contains the term of that leader.
+            // The search only supplies pauses. An attempt goes to the known leader, because its id contains the term of that leader.
             let mut search = LeaderSearch::new(None);
             loop {
                 match world::timeout(ATTEMPT_TIMEOUT, self.attempt(call, open.as_ref()))
                     .await
-                    .unwrap_or_else(|_| Err("no answer".into()))
+                    .unwrap_or(Err(AttemptError::Timeout))
                 {
                     Ok(answer) if answer.verdict == Verdict::Ok as i32 => return Ok(answer),
                     Ok(answer) => return Err(GroupError::Refused(answer.verdict())),
@@ -173,9 +198,10 @@ impl Groups {
         }
     }
 
-    async fn attempt(&self, call: &GroupCall, open: Option<&OpenCall<'_>>) -> Result<GroupAnswer, String> {
-        let Leadership { leader, term, .. } = self.log.leadership(TOPIC, 0).map_err(|error| error.to_string())?;
-        let leader = leader.ok_or_else(|| format!("{TOPIC}/0 has no leader"))?;
+    /// Sends a call once, to the coordinator that this node knows.
+    async fn attempt(&self, call: &GroupCall, open: Option<&OpenCall<'_>>) -> Result<GroupAnswer, AttemptError> {
+        let Leadership { leader, term, .. } = self.log.leadership(TOPIC, 0)?;
+        let leader = leader.ok_or(AttemptError::NoLeader)?;
         let call =
             GroupCall { id: open.map(|open| open.id(self.log.node(), self.log.boot_epoch(), term)), ..call.clone() };
         if leader == self.log.node() {
@@ -183,8 +209,8 @@ impl Groups {
         }
 
         let call = ServiceCall { what: Some(What::Group(call.encode_to_vec().into())), ..ServiceCall::default() };
-        let answer = self.log.call(leader, call.encode_to_vec().into(), ATTEMPT_TIMEOUT).await;
-        GroupAnswer::decode(answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+        let answer = self.log.call(leader, call.encode_to_vec().into(), ATTEMPT_TIMEOUT).await?;
+        Ok(GroupAnswer::decode(answer)?)
     }
 
     async fn act(&self, group: &str, action: Action) -> Result<GroupAnswer, GroupError> {

@@ -44,7 +44,7 @@ async fn for_each<T, R, F: Future<Output = Result<R, LogError>>>(
 }
 
 impl Groups {
-    /// The partitions of those of the topics that exist.
+    /// The partitions of these topics. Topics that do not exist are left out.
     pub fn partitions(&self, topics: &[String]) -> Vec<(String, u32)> {
         let existing = topics.iter().filter_map(|topic| self.log.topic(topic));
         existing
@@ -59,19 +59,23 @@ impl Groups {
         partitions: Vec<(String, u32)>,
         to: ResetTo,
     ) -> Result<Vec<Reset>, LogError> {
-        let plan = |(topic, partition): (String, u32)| async move {
-            let cursor = self.log.cursor(&topic, partition, name, Linearizable).await?;
-            let offset = match to {
-                ResetTo::Offset(offset) => {
-                    let Range { start, end } = self.log.offsets(&topic, partition, Linearizable).await?;
-                    offset.max(start).min(end)
-                }
-                ResetTo::Time(time) => self.log.offset_at(&topic, partition, time, Linearizable).await?.offset,
-            };
-            let (before, fence) = cursor.map_or((None, 0), |cursor| (Some(cursor.offset), cursor.fence));
-            Ok(Reset { topic, partition, before, offset, fence })
+        for_each(partitions, |(topic, partition): (String, u32)| self.plan_move(name, topic, partition, to)).await
+    }
+
+    /// Finds the current and the new offset of one cursor.
+    async fn plan_move(&self, name: &str, topic: String, partition: u32, to: ResetTo) -> Result<Reset, LogError> {
+        let cursor = self.log.cursor(&topic, partition, name, Linearizable).await?;
+        let offset = match to {
+            ResetTo::Offset(offset) => {
+                let Range { start, end } = self.log.offsets(&topic, partition, Linearizable).await?;
+                offset.max(start).min(end)
+            }
+            ResetTo::Time(time) => self.log.offset_at(&topic, partition, time, Linearizable).await?.offset,
         };
-        for_each(partitions, plan).await
+
+        let before = cursor.as_ref().map(|cursor| cursor.offset);
+        let fence = cursor.map_or(0, |cursor| cursor.fence);
+        Ok(Reset { topic, partition, before, offset, fence })
     }
 
     /// Moves cursors. Each gets this fence, or keeps its own if that is higher.
@@ -84,7 +88,7 @@ impl Groups {
         for_each(resets.to_vec(), commit).await.map(drop).map_err(in_part)
     }
 
-    /// Moves the cursors of a group without members, and fences those that it had.
+    /// Moves the cursors of a group without members, and fences its earlier members.
     pub(crate) async fn reset(&self, name: &str, resets: &[Reset]) -> Result<(), GroupError> {
         let mut topics = Vec::from_iter(resets.iter().map(|reset| reset.topic.clone()));
         topics.dedup();
@@ -102,18 +106,19 @@ impl Groups {
         self.delete_before(name, Timestamp(u64::MAX)).await
     }
 
-    /// Cursors that were changed at this time or later stay: a consumer without a group has taken them over.
+    /// Deletes a group. Cursors that were changed at this time or later stay: a consumer without a group has taken them over.
     async fn delete_before(&self, name: &str, time: Timestamp) -> Result<(), GroupError> {
         let began = Instant::now();
         let topics = self.get(name).await?.topics;
         let fence = self.reserve(name, FenceRequest::default()).await?;
 
-        // The sender may have given up while this waited, and the group may be in use again.
+        // The sender may have given up while this call waited, and the group may be in use again.
         let is_late = move || began.elapsed() > MAX_WAIT;
         let late = || LogError::Unavailable(format!("the deletion of group {name:?} was delayed: send it again"));
         if is_late() {
             return Err(late().into());
         }
+
         let delete = |(topic, partition): (String, u32)| async move {
             match self.log.cursor(&topic, partition, name, Linearizable).await? {
                 Some(cursor) if cursor.fence >= fence && is_late() => Err(late()),
@@ -148,7 +153,7 @@ impl Groups {
             if summary.members > 0 || summary.protocol_type.is_none() {
                 continue;
             }
-            // Its last commit may be up to an hour later than it knows.
+            // The last commit of a group may be up to an hour later than its `used_at`.
             let group = self.get(&summary.name).await?;
             if !group.is_permanent && group.used_at < ago(UNUSED_TIME + 2 * SWEEP_INTERVAL) {
                 self.delete_before(&group.name, Timestamp(ago(UNUSED_TIME))).await?;

@@ -4,7 +4,7 @@
 //!
 //! **Invariant**: each append expects the end that this coordinator knows. After any error, the groups are loaded again.
 use super::{
-    Envelope, Groups, TOPIC,
+    AttemptError, Envelope, Groups, TOPIC,
     call_ids::AnsweredCalls,
     coordinator::{Coordinator, Now},
 };
@@ -18,13 +18,13 @@ use prost::Message as _;
 use std::{collections::BTreeMap, ops::Range, sync::atomic::Ordering, time::Duration};
 use tokio::sync::mpsc;
 
-/// Calls that may wait. All that do are handled in one round, and share an append.
+/// Maximum number of waiting calls. All waiting calls are handled in one round, and share an append.
 const MAX_CALLS: usize = 1024;
 /// How often sessions are checked.
 const TICK: Duration = Duration::from_millis(250);
 /// The time of a round counts for at most this much. A coordinator that was paused has not heard its members.
 const LONGEST_ROUND: Duration = Duration::from_millis(500);
-/// Outdated records are trimmed when they are as large as this many of the largest record, and as the current ones.
+/// Outdated records are trimmed when their size exceeds that of the current records plus this many records of the largest size.
 const OUTDATED_RECORDS: u64 = 4;
 /// More than the bytes that a record has in a batch beside its key and its value.
 const RECORD_OVERHEAD: u64 = 128;
@@ -51,28 +51,29 @@ impl Groups {
     pub(crate) async fn run(&self) {
         let (sender, mut mailbox) = mpsc::channel(MAX_CALLS);
         self.mailbox.task.set(sender).expect("a mailbox is for one start of a node");
-        let answering = async {
-            let mut running = None;
-            let mut answered = AnsweredCalls::default();
-            let mut calls = Vec::new();
-            loop {
-                let pause = if running.is_some() { TICK } else { 4 * TICK };
-                world::timeout(pause, mailbox.recv_many(&mut calls, MAX_CALLS)).await.ok();
-                // Their senders have given up, and may have sent later calls.
-                calls.retain(|(_, reply)| !reply.is_closed());
+        join(Box::pin(self.answer_calls(&mut mailbox)), Box::pin(self.delete_unused())).await;
+    }
 
-                let answers = self.round(&mut running, &mut answered, &calls).await;
-                answered.end_round(answers.is_ok());
-                self.mailbox.bytes.store(running.as_ref().map_or(0, |running| running.group_bytes), Ordering::Relaxed);
-                match answers {
-                    Ok(answers) => {
-                        calls.drain(..).zip(answers).for_each(|((_, reply), answer)| drop(reply.send(answer)))
-                    }
-                    Err(error) => calls.drain(..).for_each(|(_, reply)| drop(reply.send(Err(error.to_string())))),
-                }
+    async fn answer_calls(&self, mailbox: &mut mpsc::Receiver<Envelope>) {
+        let mut running = None;
+        let mut answered = AnsweredCalls::default();
+        let mut calls: Vec<Envelope> = Vec::new();
+        loop {
+            let pause = if running.is_some() { TICK } else { 4 * TICK };
+            world::timeout(pause, mailbox.recv_many(&mut calls, MAX_CALLS)).await.ok();
+            // Drop the calls whose senders have given up: they may have sent later calls.
+            calls.retain(|envelope| !envelope.reply.is_closed());
+
+            let answers = self.round(&mut running, &mut answered, &calls).await;
+            answered.end_round(answers.is_ok());
+            self.mailbox.bytes.store(running.as_ref().map_or(0, |running| running.group_bytes), Ordering::Relaxed);
+
+            let replies = calls.drain(..).map(|envelope| envelope.reply);
+            match answers {
+                Ok(answers) => replies.zip(answers).for_each(|(reply, answer)| drop(reply.send(answer))),
+                Err(error) => replies.for_each(|reply| drop(reply.send(Err(AttemptError::Log(error.clone()))))),
             }
-        };
-        join(Box::pin(answering), Box::pin(self.delete_unused())).await;
+        }
     }
 
     /// The partition and the term, if this node is the coordinator.
@@ -81,25 +82,29 @@ impl Groups {
         partition.leader_term().map(|term| (partition, term))
     }
 
+    /// Handles calls and stores their changes. After an error `kept` is empty, so the next round loads the groups again.
     async fn round(
         &self,
         kept: &mut Option<Running>,
         answered: &mut AnsweredCalls,
         calls: &[Envelope],
-    ) -> Result<Vec<Result<GroupAnswer, String>>, LogError> {
+    ) -> Result<Vec<Result<GroupAnswer, AttemptError>>, LogError> {
         let last = kept.take();
         let not_leader =
             || LogError::NotLeader { asked: self.log.node(), partition: format!("{TOPIC}/0"), leader: None };
         let (partition, term) = self.leadership().ok_or_else(not_leader)?;
+
         let limits = self.log.limits();
         let mut running = match last.filter(|last| last.term == term && last.end == partition.applied_offset()) {
             Some(running) => running,
             None => Running::load(partition, term, limits.record_bytes.min(limits.batch_bytes / 3)).await?,
         };
+
         // A clock that is behind must not make a group seem unused.
         let log_time = running.partition.log_time().max(self.log.time().latest.unwrap_or_default());
         let answers = running.handle(answered, calls, log_time);
         running.store().await?;
+
         *kept = Some(running);
         Ok(answers)
     }
@@ -117,9 +122,11 @@ impl Running {
                 latest.insert(record.key, (!record.null_value).then_some(record.value));
             }
         }
+
         let groups: Result<Vec<_>, _> = latest.values().flatten().map(|value| Group::decode(&value[..])).collect();
         let groups =
             groups.map_err(|error| LogError::Unavailable(format!("{TOPIC} has an invalid record: {error}")))?;
+
         Ok(Running {
             partition,
             term,
@@ -140,11 +147,11 @@ impl Running {
         answered: &mut AnsweredCalls,
         calls: &[Envelope],
         log_time: Timestamp,
-    ) -> Vec<Result<GroupAnswer, String>> {
+    ) -> Vec<Result<GroupAnswer, AttemptError>> {
         self.uptime += std::mem::replace(&mut self.last_round, Instant::now()).elapsed().min(LONGEST_ROUND);
         let now = Now { uptime: self.uptime, log_time };
 
-        let answer = |(call, _): &Envelope| match call.id {
+        let answer = |Envelope { call, .. }: &Envelope| match call.id {
             Some(id) => answered.answer(id, self.term, || self.coordinator.handle(call, now)),
             None => Ok(self.coordinator.handle(call, now)),
         };
@@ -158,15 +165,17 @@ impl Running {
         answers
     }
 
+    /// Appends the groups that have changed. If most records are outdated, appends all groups and trims the earlier records.
     async fn store(&mut self) -> Result<(), LogError> {
         let mut names = self.coordinator.take_changed();
-        let is_due = !names.is_empty()
+        let must_compact = !names.is_empty()
             && self.stored_bytes > 2 * self.coordinator.bytes() as u64 + OUTDATED_RECORDS * self.record_bytes;
         let old_end = self.end;
-        if is_due {
+        if must_compact {
             names.extend(self.coordinator.groups().map(|group| group.name.clone()));
             self.stored_bytes = 0;
         }
+
         while !names.is_empty() {
             let mut records = Vec::new();
             let mut bytes = 0;
@@ -182,6 +191,7 @@ impl Running {
             self.end = self.partition.append_bookkeeping(self.end, &records).await?.end();
             self.stored_bytes += bytes;
         }
-        if is_due { self.partition.trim(old_end).await } else { Ok(()) }
+
+        if must_compact { self.partition.trim(old_end).await } else { Ok(()) }
     }
 }

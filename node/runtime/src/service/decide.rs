@@ -69,7 +69,7 @@ impl CommandId {
         Bytes::copy_from_slice(&self.0)
     }
 
-    /// Decodes a id that was stored in an event. `None`: it does not have 16 bytes.
+    /// Decodes an id that was stored in an event. `None`: it does not have 16 bytes.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Some(CommandId(bytes.try_into().ok()?))
     }
@@ -120,7 +120,7 @@ pub(crate) struct Outcome {
     pub timers: Vec<pb::Timer>,
     pub cancelled: Vec<u64>,
     pub follows_from: Option<pb::SourceCause>,
-    /// The highest format that it has used.
+    /// The highest event format that the decision has used.
     pub event_format: u32,
     pub deferred: bool,
     pub ignored: bool,
@@ -174,8 +174,8 @@ impl<'a, S: Service> Decide<'a, S> {
         self.place
     }
 
-    /// Whether this decision may use what is new in a [`Service::EVENT_FORMAT`]: events, and the commands of timers. That is so once
-    /// all nodes of the service can read it.
+    /// Whether this decision may use what is new in a [`Service::EVENT_FORMAT`]: events, and the commands of timers. It may once
+    /// all nodes of the service can read that format.
     ///
     /// After the first decision that got `true`, builds with an earlier format cannot run this partition any more. So ask only
     /// where you need it.
@@ -183,6 +183,7 @@ impl<'a, S: Service> Decide<'a, S> {
     #[track_caller]
     pub fn use_format(&mut self, format: u32) -> bool {
         assert!(format <= S::EVENT_FORMAT, "{} uses format {format}: raise its EVENT_FORMAT", S::NAME);
+
         let is_usable = self.place.event_format.is_none_or(|known| format <= known.max(self.state.event_format));
         if is_usable {
             self.outcome.event_format = self.outcome.event_format.max(format);
@@ -205,6 +206,7 @@ impl<'a, S: Service> Decide<'a, S> {
                 self.place.assert_has::<S>(changed);
             }
         }
+
         // The leader must apply the event as the other replicas will read it, without fields that are not stored.
         let event =
             if S::Event::IS_LOSSLESS { event } else { S::Event::from_stored(&self.store(&event)).unwrap_or(event) };
@@ -304,11 +306,13 @@ impl<'a, S: Service> Decide<'a, S> {
     pub fn timer_for(&mut self, key: impl Into<String>, name: impl Into<String>) -> Timer<'_, 'a, S> {
         let key = key.into();
         self.place.assert_has::<S>(&key);
+
         let name: String = name.into();
         assert!(
             !name.is_empty() && !name.starts_with('_'),
             "invalid timer name {name:?}: it is empty or begins with _"
         );
+
         Timer { cx: self, key, name }
     }
 
@@ -324,6 +328,7 @@ impl<'a, S: Service> Decide<'a, S> {
     pub fn effect_for<E: Effect<Service = S>>(&mut self, key: impl Into<String>, effect: E) {
         let key = key.into();
         self.place.assert_has::<S>(&key);
+
         let command = self.store(&effect);
         let idempotency_key = effect::idempotency_key(&key, &effect);
         let effect =
@@ -357,6 +362,7 @@ impl<'a, S: Service> Decide<'a, S> {
     #[track_caller]
     pub fn add_dead_letter(&mut self, letter: NewDeadLetter<'_, S>) {
         self.place.assert_has::<S>(letter.key);
+
         let input = pb::Input {
             key: letter.key.to_owned(),
             command: self.store(letter.command),
@@ -388,7 +394,7 @@ impl<'a, S: Service> Decide<'a, S> {
     }
 }
 
-/// A timer of an aggregate, from [`Decide::timer`]. To set it replaces an earlier one with its name.
+/// A timer of an aggregate, from [`Decide::timer`]. Setting it replaces an earlier timer with the same name.
 #[must_use = "set or cancel the timer"]
 pub struct Timer<'c, 'a, S: Service> {
     cx: &'c mut Decide<'a, S>,
@@ -403,7 +409,7 @@ impl<S: Service> Timer<'_, '_, S> {
         self.at(due, command);
     }
 
-    /// Executes the command once, at this log time. If that is over, it is due now.
+    /// Executes the command once, at this log time. If that time has passed, the command is due now.
     pub fn at(self, due: Timestamp, command: S::Command) {
         self.set(due, "", &command);
     }
@@ -413,7 +419,8 @@ impl<S: Service> Timer<'_, '_, S> {
     /// # Errors
     /// The refusal `rule-violated`, if the schedule is invalid.
     pub fn repeat(self, schedule: &str, command: S::Command) -> Result<(), Refusal> {
-        let due = schedule::next_time(schedule, self.cx.now).map_err(|why| Refusal::rule("schedule", why))?;
+        let due =
+            schedule::next_time(schedule, self.cx.now).map_err(|why| Refusal::rule("schedule", why.to_string()))?;
         self.set(due, schedule, &command);
         Ok(())
     }

@@ -27,7 +27,7 @@ pub(crate) struct Decision {
     pub events: Box<dyn NewEvents>,
     pub outcome: Outcome,
     pub refusal: Option<Refusal>,
-    /// Why one of its messages cannot be stored. Then nothing else of it counts.
+    /// Why one of its messages cannot be stored. If this is set, the rest of the decision is discarded.
     pub unstorable: Option<CodecError>,
 }
 
@@ -70,15 +70,15 @@ pub(crate) fn call_decide<S: Service>(service: &S, context: DecisionContext<'_>,
     let result = catch_unwind(AssertUnwindSafe(|| service.decide(&Head::new(state, place), input, &mut cx)));
 
     let Decide { mut events, mut outcome, unstorable, .. } = cx;
-    let refusal = judge(result, &mut outcome, events.len(), command_id.is_some());
+    let refusal = prune_outcome(result, &mut outcome, events.len(), command_id.is_some());
     if refusal.is_some() || outcome.fault.is_some() || outcome.retry.is_some() || outcome.ignored {
         events.clear();
     }
     Decision { events: Box::new(Events::<S>(events)), outcome, refusal, unstorable }
 }
 
-/// Leaves in `outcome` only what counts after this result of `decide`. Returns its refusal.
-fn judge(
+/// Removes from `outcome` the parts that this result of `decide` discards. Returns the refusal, if the result is one.
+fn prune_outcome(
     result: thread::Result<Result<(), Refusal>>,
     outcome: &mut Outcome,
     events: usize,

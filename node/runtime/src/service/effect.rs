@@ -1,4 +1,4 @@
-//! Calls to the outside: their types, and the functions that carry them out. `engine/leader/effects.rs` runs these.
+//! Calls to the outside: their types, and the functions that carry them out. `engine/leader/effects.rs` runs the functions.
 use super::{Contract, Storable, Timestamp};
 use crate::telemetry::trace::TraceContext;
 use bytes::Bytes;
@@ -73,11 +73,29 @@ pub struct Job<E> {
     pub(crate) node: Arc<dyn Any + Send + Sync>,
 }
 
+impl<E: Effect> Job<E> {
+    /// The attempt that a timer stands for.
+    fn of_timer(timer: &pb::Timer, node: Arc<dyn Any + Send + Sync>) -> Result<Self, EffectError> {
+        let data = E::from_stored(&timer.command).map_err(|why| format!("cannot decode it: {why}"))?;
+        let id = timer.effect.as_ref().and_then(|effect| effect.idempotency_key.first_chunk().copied());
+
+        Ok(Job {
+            data,
+            key: timer.key.clone(),
+            idempotency_key: Uuid::new_v8(id.unwrap_or_default()).to_string(),
+            attempt: timer.tries + 1,
+            time: Timestamp(timer.due),
+            traceparent: TraceContext::current().map(|context| context.to_string()),
+            node,
+        })
+    }
+}
+
 /// Why an attempt has failed. `?` converts any error or text into one that is retried.
 #[derive(Debug)]
 pub struct EffectError {
     why: String,
-    /// Minimum pause before the next attempt. `None`: there is none.
+    /// Minimum pause before the next attempt. `None`: there is no next attempt.
     retry: Option<Duration>,
 }
 
@@ -136,7 +154,7 @@ const MAX_BACKOFF: Duration = Duration::from_hours(1);
 type Call =
     dyn Fn(Arc<pb::Timer>, Arc<dyn Any + Send + Sync>) -> BoxFuture<'static, Result<Bytes, EffectError>> + Send + Sync;
 
-/// The function of an effect of any type, with the constants of that.
+/// The function of an effect of any type, with the constants of that type.
 #[derive(Clone)]
 pub(crate) struct EffectFunction {
     pub(crate) call: Arc<Call>,
@@ -148,7 +166,7 @@ pub(crate) struct EffectFunction {
     fallback: fn(&[u8], &str) -> Option<Bytes>,
 }
 
-/// By the names of the service and of the effect.
+/// The functions of effects, by the name of the service and the name of the effect.
 pub(crate) type EffectFunctions = BTreeMap<(&'static str, &'static str), EffectFunction>;
 
 /// What the leader has to write after an attempt.
@@ -165,26 +183,15 @@ impl EffectFunction {
         F: Future<Output = EffectResult<E>> + Send + 'static,
     {
         const { assert!(E::ATTEMPTS > 0 && E::CONCURRENCY > 0, "ATTEMPTS and CONCURRENCY must be at least 1") };
+
         let call: Arc<Call> = Arc::new(move |timer, node| {
             let function = function.clone();
             Box::pin(async move {
-                let data = E::from_stored(&timer.command).map_err(|why| format!("cannot decode it: {why}"))?;
-                let id = timer.effect.as_ref().and_then(|effect| effect.idempotency_key.first_chunk().copied());
-                let idempotency_key = Uuid::new_v8(id.unwrap_or_default()).to_string();
-                let time = Timestamp(timer.due);
-                let traceparent = TraceContext::current().map(|context| context.to_string());
-                let job = Job {
-                    time,
-                    traceparent,
-                    data,
-                    key: timer.key.clone(),
-                    idempotency_key,
-                    attempt: timer.tries + 1,
-                    node,
-                };
+                let job = Job::<E>::of_timer(&timer, node)?;
                 function(job).await?.to_stored_checked().map(Bytes::from).map_err(EffectError::permanent)
             })
         });
+
         EffectFunction {
             call,
             timeout: E::TIMEOUT,
@@ -209,11 +216,13 @@ impl EffectFunction {
         }
     }
 
+    /// Decides what follows a failed attempt: another attempt, the fallback command, or a dead letter.
     pub(crate) fn after_failure(&self, timer: &pb::Timer, EffectError { why, retry }: EffectError) -> AttemptResult {
         if let Some(minimum) = retry.filter(|_| timer.tries + 1 < self.attempts) {
             let backoff = self.backoff.saturating_mul(2_u32.saturating_pow(timer.tries)).min(MAX_BACKOFF);
             return AttemptResult::Retry { pause: backoff.max(self.backoff).max(minimum), why };
         }
+
         let fallback = self.fallback;
         let data = &timer.command[..];
         let command = std::panic::catch_unwind(|| fallback(data, &why)).unwrap_or_default();

@@ -2,7 +2,7 @@
 //! compiled once, and only this adapter is compiled for each service.
 use super::{
     CodecError, Decision, DecisionContext, Decoder, IndexKey, Input, Origin, Place, Reply, Service, Sources,
-    Storable as _, Unreadable, call_decide, encoded, set_schedules, state::State,
+    Storable as _, Unreadable, call_decide, encoded, set_schedules, sources::InvalidSources, state::State,
 };
 use bytes::Bytes;
 use corduroy_log::{NewRecord, Offset, Record, Table, Timestamp};
@@ -55,8 +55,8 @@ pub(crate) struct UnknownEvent {
 pub(crate) trait AnyService: Send + Sync {
     fn info(&self) -> &ServiceInfo;
 
-    /// The error says what is wrong with the declarations of sources.
-    fn check_sources(&self) -> Result<(), String>;
+    /// Checks the declarations of sources and schedules.
+    fn check_sources(&self) -> Result<(), InvalidSources>;
 
     // At the leader.
 
@@ -142,7 +142,7 @@ impl<S: Service> AnyService for Erased<S> {
         &self.info
     }
 
-    fn check_sources(&self) -> Result<(), String> {
+    fn check_sources(&self) -> Result<(), InvalidSources> {
         self.sources.check()
     }
 

@@ -10,7 +10,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use corduroy_log::Timestamp;
 use std::ops::{Bound, RangeBounds};
 
-/// Below and above some entries.
+/// The exclusive bounds of a range of entries: the lower one, then the upper one.
 type Bounds = (Vec<u8>, Vec<u8>);
 
 const BELOW: u8 = 0;
@@ -67,7 +67,7 @@ impl IndexKey {
         IndexKey { index, value: value.into() }
     }
 
-    /// The entry without the key of its aggregate. None is a prefix of another one.
+    /// The entry without the key of its aggregate. No such key is a prefix of another one.
     pub(crate) fn view_key(&self) -> Vec<u8> {
         self.bound(AT)
     }
@@ -113,6 +113,7 @@ impl IndexQuery {
             Bound::Excluded(value) => bound(value, BELOW),
             Bound::Unbounded => escaped(index.as_bytes(), ABOVE + 1),
         };
+
         IndexQuery { index: index.into(), after, before, cursor: None, limit: 1000 }
     }
 
@@ -131,6 +132,7 @@ impl IndexQuery {
         if !(1..=10_000).contains(&self.limit) {
             return Err(("limit", "expected a number from 1 to 10000"));
         }
+
         let Some(cursor) = &self.cursor else { return Ok((self.after.clone(), self.before.clone())) };
         let entry = URL_SAFE_NO_PAD.decode(cursor).ok().filter(|entry| key_of_entry(entry).is_some());
         let entry = entry.ok_or(("after", "expected the value of `next` of an earlier page"))?;

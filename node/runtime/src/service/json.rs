@@ -35,6 +35,7 @@ impl Content {
     /// Splits a message into its name and its data. serde writes the variant of an enum as an object with one member.
     fn named<M: Serialize + Debug>(message: &M) -> Option<Self> {
         let data = serde_json::to_value(message).ok()?;
+
         // `Debug` begins with the name of the variant, however serde writes that.
         let debug = format!("{message:?}");
         let variant = debug.split([' ', '(']).next().filter(|name| name.starts_with(char::is_uppercase));
@@ -42,12 +43,14 @@ impl Content {
         if let (Some(_), Value::String(name)) = (variant, &data) {
             return Some(Content { name: name.clone(), data: Value::Object(Default::default()) });
         }
+
         let is_renamed =
             |name: &str| variant.is_some_and(|own| own.eq_ignore_ascii_case(&name.replace(['_', '-'], "")));
         let is_variant = |(name, _): &(&String, &Value)| name.starts_with(char::is_uppercase) || is_renamed(name);
         // prost puts a `oneof` into a field. A map with one entry has the same JSON, but not the same `Debug`.
         let is_oneof = |(name, _): &(&String, &Value)| debug.contains(&format!("Some({name}("));
         let in_field = || only_member(only_member(&data)?.1).filter(is_oneof);
+
         Some(match only_member(&data).filter(is_variant).or_else(in_field) {
             Some((name, data)) => Content { name: name.clone(), data: data.clone() },
             None => Content { name: variant.unwrap_or(short_name::<M>()).to_owned(), data },

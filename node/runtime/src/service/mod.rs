@@ -94,17 +94,19 @@ pub(crate) fn checked(value: &impl Storable) -> Vec<u8> {
 }
 
 /// For tests: checks that a value looks the same after it was stored, apart from the order of its elements. A node does
-/// not: all replicas lose the same, such as a skipped field, so it is better to go on.
+/// not check this: all its replicas lose the same data, such as a skipped field, so it is better to go on.
 pub(crate) fn check_unchanged<T: Storable>(value: &T) -> Result<(), CodecError> {
     if T::IS_LOSSLESS {
         return Ok(());
     }
+
     let read = T::from_stored(&value.to_stored_checked()?)?;
     let [before, after] = [value, &read].map(|value| {
         let mut text = format!("{value:?}").into_bytes();
         text.sort_unstable();
         text
     });
+
     if before == after {
         Ok(())
     } else {

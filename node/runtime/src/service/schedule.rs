@@ -1,46 +1,63 @@
 //! Repeating timers. Only the leader reads a schedule: it writes each next time to the log as a new timer.
-use super::{Place, Service, Sources, encoded, state::State};
+use super::{Place, Service, Sources, encoded, sources::DeclaredSchedule, state::State};
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, step::Cause};
 
-/// How the names of the timers of [`Sources::schedule`] begin.
+/// The prefix of the names of the timers that [`Sources::schedule`] declares.
 const DECLARED: &str = "_schedule";
+
+/// Why a schedule has no next time.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(crate) enum ScheduleError {
+    #[cfg(feature = "cron")]
+    #[error("invalid schedule {schedule:?}: {why}")]
+    Invalid { schedule: String, why: String },
+    #[cfg(not(feature = "cron"))]
+    #[error("the schedule {schedule:?} needs the feature `cron` of the crate corduroy")]
+    Unsupported { schedule: String },
+}
 
 /// The first time of a schedule after `now`.
 ///
 /// As in Vixie cron, a fixed hour fires once on the days when the clocks change: at its first occurrence, or an hour
 /// later if it is skipped.
 #[cfg(feature = "cron")]
-pub(super) fn next_time(schedule: &str, now: Timestamp) -> Result<Timestamp, String> {
-    use jiff::tz::TimeZone;
-    let find = || -> Result<Timestamp, Box<dyn std::error::Error>> {
-        let fields: Vec<&str> = schedule.split_whitespace().collect();
-        let [_, hour, _, _, _, zone] = fields[..] else {
-            return Err(r#"expected minute, hour, day, month, weekday and time zone, such as "30 2 * * * UTC""#.into());
-        };
-        let zone = TimeZone::get(zone)?;
-        let now = jiff::Timestamp::from_microsecond(now.0.try_into()?)?;
-        let mut next = if hour == "*" { cronexpr::parse_crontab(schedule)?.find_next(now)?.timestamp() } else { now };
-        // In UTC, each local time exists once.
-        let in_utc = cronexpr::parse_crontab(&format!("{} UTC", fields[..5].join(" ")))?;
-        let mut local = zone.to_datetime(now);
-        while next <= now {
-            local = in_utc.find_next(TimeZone::UTC.to_timestamp(local)?)?.datetime();
-            next = zone.to_timestamp(local)?;
-        }
-        Ok(Timestamp(next.as_microsecond().try_into()?))
-    };
-    find().map_err(|error| format!("invalid schedule {schedule:?}: {error}"))
+pub(super) fn next_time(schedule: &str, now: Timestamp) -> Result<Timestamp, ScheduleError> {
+    evaluate_cron(schedule, now)
+        .map_err(|error| ScheduleError::Invalid { schedule: schedule.into(), why: error.to_string() })
 }
 
 #[cfg(not(feature = "cron"))]
-pub(super) fn next_time(schedule: &str, _now: Timestamp) -> Result<Timestamp, String> {
-    Err(format!("the schedule {schedule:?} needs the feature `cron` of the crate corduroy"))
+pub(super) fn next_time(schedule: &str, _now: Timestamp) -> Result<Timestamp, ScheduleError> {
+    Err(ScheduleError::Unsupported { schedule: schedule.into() })
+}
+
+#[cfg(feature = "cron")]
+fn evaluate_cron(schedule: &str, now: Timestamp) -> Result<Timestamp, Box<dyn std::error::Error>> {
+    use jiff::tz::TimeZone;
+
+    let fields: Vec<&str> = schedule.split_whitespace().collect();
+    let [_, hour, _, _, _, zone] = fields[..] else {
+        return Err(r#"expected minute, hour, day, month, weekday and time zone, such as "30 2 * * * UTC""#.into());
+    };
+    let zone = TimeZone::get(zone)?;
+    let now = jiff::Timestamp::from_microsecond(now.0.try_into()?)?;
+
+    let mut next = if hour == "*" { cronexpr::parse_crontab(schedule)?.find_next(now)?.timestamp() } else { now };
+
+    // Search a fixed hour in UTC, where each local time exists exactly once.
+    let in_utc = cronexpr::parse_crontab(&format!("{} UTC", fields[..5].join(" ")))?;
+    let mut local = zone.to_datetime(now);
+    while next <= now {
+        local = in_utc.find_next(TimeZone::UTC.to_timestamp(local)?)?.datetime();
+        next = zone.to_timestamp(local)?;
+    }
+    Ok(Timestamp(next.as_microsecond().try_into()?))
 }
 
 /// The step that replaces a repeating timer by its successor. It comes before the decision, which may fail, or cancel
 /// the successor. `None`: the timer does not repeat.
-pub(crate) fn next_occurrence(timer: &pb::Timer, now: Timestamp) -> Result<Option<pb::Step>, String> {
+pub(crate) fn next_occurrence(timer: &pb::Timer, now: Timestamp) -> Result<Option<pb::Step>, ScheduleError> {
     if timer.schedule.is_empty() {
         return Ok(None);
     }
@@ -58,7 +75,9 @@ pub(crate) fn set_schedules<S: Service>(
 ) -> Option<pb::Step> {
     let mut outdated: Vec<&pb::Timer> = state.timers_named(DECLARED).collect();
     let mut new = Vec::new();
-    for (key, schedule, command) in sources.schedules.iter().filter(|(key, ..)| place.has(key)) {
+    for DeclaredSchedule { key, schedule, command } in
+        sources.schedules.iter().filter(|declared| place.has(&declared.key))
+    {
         let command = encoded(command);
         let is_same = |timer: &&pb::Timer| timer.key == *key && timer.schedule == *schedule && timer.command == command;
         match outdated.iter().position(is_same) {
@@ -73,6 +92,7 @@ pub(crate) fn set_schedules<S: Service>(
             }),
         }
     }
+
     (!outdated.is_empty() || !new.is_empty()).then(|| step(outdated.iter().map(|timer| timer.id).collect(), new))
 }
 
@@ -109,7 +129,10 @@ mod tests {
         for schedule in
             ["", "0 3 * * *", "0 25 * * * UTC", "0 3 * * * Mars/Olympus", "0 3 30 2 * UTC", "*/0 * * * * UTC"]
         {
-            assert!(next_time(schedule, Timestamp(0)).is_err_and(|error| error.contains(schedule)), "{schedule}");
+            assert!(
+                next_time(schedule, Timestamp(0)).is_err_and(|error| error.to_string().contains(schedule)),
+                "{schedule}"
+            );
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Where commands come from, beside clients: the events of other services, plain topics, and schedules.
-use super::{At, CodecError, Contract, Place, Service, Storable, schedule};
+use super::{
+    At, CodecError, Contract, Place, Service, Storable,
+    schedule::{self, ScheduleError},
+};
 use bytes::Bytes;
 use corduroy_log::{NewRecord, Timestamp};
 use corduroy_proto::{Header, runtime as pb};
@@ -7,7 +10,7 @@ use corduroy_proto::{Header, runtime as pb};
 type Route<S> =
     Box<dyn Fn(&pb::SourceCause, &NewRecord, &mut Recipients<'_, S>) -> Result<(), Unreadable> + Send + Sync>;
 
-/// The sources of a service. To declare one subscribes to it.
+/// The sources of a service. Declaring a source subscribes to it.
 ///
 /// Every partition of the service reads each record once, from the first one on, and in the order of its partition. It
 /// waits for a topic that does not exist yet. The function of a source turns a record into commands. It may be called
@@ -17,10 +20,30 @@ type Route<S> =
 /// `limits.batch`: by default 1 MiB, or about 10,000 small ones.
 pub struct Sources<S: Service> {
     routes: Vec<(String, Route<S>)>,
-    /// Key, cron expression and command.
-    pub(super) schedules: Vec<(String, String, S::Command)>,
+    pub(super) schedules: Vec<DeclaredSchedule<S::Command>>,
     /// The topics that belong to services.
     pub(crate) services: Vec<&'static str>,
+}
+
+/// The arguments of [`Sources::schedule`].
+pub(super) struct DeclaredSchedule<C> {
+    /// The key of the aggregate that gets the command.
+    pub key: String,
+    /// The cron expression, with its time zone.
+    pub schedule: String,
+    pub command: C,
+}
+
+/// What is wrong with the sources that a service declares.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidSources {
+    #[error("the source {topic:?} is declared twice: handle all of its records in one function")]
+    Duplicate { topic: String },
+    #[error(transparent)]
+    Schedule(#[from] ScheduleError),
+    /// The command of a schedule cannot be stored.
+    #[error(transparent)]
+    Command(#[from] CodecError),
 }
 
 impl<S: Service> Sources<S> {
@@ -79,23 +102,25 @@ impl<S: Service> Sources<S> {
     ///
     /// Each time fires once, also across failovers. All times that were missed during an outage fire once together.
     pub fn schedule(&mut self, schedule: &str, key: &str, command: S::Command) {
-        self.schedules.push((key.to_owned(), schedule.to_owned(), command));
+        self.schedules.push(DeclaredSchedule { key: key.to_owned(), schedule: schedule.to_owned(), command });
     }
 
     pub(crate) fn topics(&self) -> Vec<String> {
         self.routes.iter().map(|(topic, _)| topic.clone()).collect()
     }
 
-    /// The error says what is wrong with the declarations.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Checks that no topic is declared twice, and that each schedule is valid.
+    pub(crate) fn check(&self) -> Result<(), InvalidSources> {
         let topics = self.topics();
         if let Some((_, topic)) = topics.iter().enumerate().find(|(at, topic)| topics[..*at].contains(topic)) {
-            return Err(format!("the source {topic:?} is declared twice: handle all of its records in one function"));
+            return Err(InvalidSources::Duplicate { topic: topic.clone() });
         }
-        self.schedules.iter().try_for_each(|(_, schedule, command)| {
-            schedule::next_time(schedule, Timestamp(0))?;
-            command.to_stored_checked().map(drop).map_err(|why| why.to_string())
-        })
+
+        for declared in &self.schedules {
+            schedule::next_time(&declared.schedule, Timestamp(0))?;
+            declared.command.to_stored_checked()?;
+        }
+        Ok(())
     }
 
     /// The commands of a record, for one partition.
@@ -107,9 +132,10 @@ impl<S: Service> Sources<S> {
     ) -> Result<Recipients<'a, S>, Unreadable> {
         let found = self.routes.iter().find(|(topic, _)| *topic == source.topic);
         let (_, route) = found.ok_or_else(|| Unreadable(format!("{} is no source of {}", source.topic, S::NAME)))?;
-        let mut routes = Recipients { place, commands: Vec::new(), can_wait: false, invalid: None };
-        route(source, record, &mut routes)?;
-        routes.invalid.take().map_or(Ok(routes), Err)
+
+        let mut recipients = Recipients { place, commands: Vec::new(), can_wait: false, invalid: None };
+        route(source, record, &mut recipients)?;
+        recipients.invalid.take().map_or(Ok(recipients), Err)
     }
 }
 
@@ -153,7 +179,7 @@ pub struct Received<T> {
     pub raw_key: Option<Bytes>,
     /// The headers of the record, in order.
     pub headers: Vec<Header>,
-    /// Its value is null. Then `data` is decoded from no bytes.
+    /// Whether the value of the record is null. Then `data` is decoded from no bytes.
     pub null_value: bool,
     /// The time that its producer gave, in milliseconds since 1970.
     pub event_time_ms: Option<i64>,

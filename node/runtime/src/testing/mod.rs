@@ -97,21 +97,16 @@ impl LocalCluster {
     ) -> Result<Self, Box<dyn Error>> {
         let dir = tempfile::tempdir()?;
         let listens = (1..=nodes).map(|id| Ok((id, free_ports()?))).collect::<io::Result<BTreeMap<_, _>>>()?;
-        let address = |(id, listen): (&NodeId, &Listen)| NodeAddress {
-            id: *id,
-            peer: listen.peer.to_string(),
-            grpc: listen.grpc.to_string(),
-            http: listen.http.to_string(),
-            admin: listen.admin.to_string(),
-        };
-        let addresses: Vec<NodeAddress> = listens.iter().map(address).collect();
+        let addresses: Vec<NodeAddress> = listens.iter().map(|(id, listen)| address_of(*id, listen)).collect();
+
         let cluster = ClusterId(rand::random());
-        let config = |(id, listen): (NodeId, Listen)| {
+        let mut configs = BTreeMap::new();
+        for (id, listen) in listens {
             let data = dir.path().join(format!("node-{id}"));
             let log = quick_config(Config::new(data, cluster, id, addresses.clone()));
-            (id, NodeConfig::for_tests(log, listen))
-        };
-        let configs = listens.into_iter().map(config).collect();
+            configs.insert(id, NodeConfig::for_tests(log, listen));
+        }
+
         let mut cluster = LocalCluster { configs, running: BTreeMap::new(), services: Box::new(services), _dir: dir };
         for id in 1..=nodes {
             cluster.start_node(id).await?;
@@ -176,6 +171,16 @@ impl LocalCluster {
 /// The runtime cannot be created.
 pub fn block_on(test: impl Future<Output = Result<(), Box<dyn Error>>>) -> Result<(), Box<dyn Error>> {
     tokio::runtime::Runtime::new().expect("a runtime").block_on(test)
+}
+
+fn address_of(id: NodeId, listen: &Listen) -> NodeAddress {
+    NodeAddress {
+        id,
+        peer: listen.peer.to_string(),
+        grpc: listen.grpc.to_string(),
+        http: listen.http.to_string(),
+        admin: listen.admin.to_string(),
+    }
 }
 
 fn free_ports() -> io::Result<Listen> {

@@ -120,16 +120,11 @@ impl<S: Service> Rules<S> {
         let source = pb::SourceCause { topic: topic.into(), partition, offset, time: self.now.0 };
         let record = NewRecord::new(checked(event)).with_key(key.to_owned());
         let commands = self.sources.route(&self.place, &source, &record)?.commands;
+
+        let origin = Origin::Event(EventPosition::of(&source));
         let mut thens = Vec::new();
         for (key, command) in commands {
-            thens.push(self.decide(
-                &key,
-                &command,
-                Origin::Event(EventPosition::of(&source)),
-                0,
-                None,
-                &pb::Step::default(),
-            ));
+            thens.push(self.decide(&key, &command, origin, 0, None, &pb::Step::default()));
         }
         Ok(thens)
     }
@@ -141,6 +136,7 @@ impl<S: Service> Rules<S> {
         if let Some(step) = set_schedules(&self.sources, &self.state, &self.place, self.now) {
             self.state.apply_step(&step);
         }
+
         let mut thens = Vec::new();
         loop {
             if let Some(input) = self.state.next_unblocked() {
@@ -148,23 +144,32 @@ impl<S: Service> Rules<S> {
                 continue;
             }
             let Some(timer) = self.state.due_timer(until) else { break };
-            self.now = self.now.max(Timestamp(timer.due));
-            if let Some(step) = next_occurrence(&timer, self.now).expect("it was valid before") {
-                self.state.apply_step(&step);
-            }
-            let key = timer.key.clone();
-            let command = timer.command.clone();
-            let tries = timer.tries;
-            let input = pb::Input { key, command, tries, ..pb::Input::default() };
-            if self.state.must_park(&input.key) {
-                let cause = Some(Cause::Timer(timer.id));
-                self.state.apply_step(&pb::Step { cause, parks: Some(input.into()), ..pb::Step::default() });
-            } else {
-                thens.push(self.run(&input, Cause::Timer(timer.id)));
-            }
+            thens.extend(self.fire(&timer));
         }
+
         self.now = until;
         thens
+    }
+
+    /// Advances the log time to a timer, and executes its command. `None`: the command is parked behind a dead letter.
+    fn fire(&mut self, timer: &pb::Timer) -> Option<Then<S>> {
+        self.now = self.now.max(Timestamp(timer.due));
+        if let Some(step) = next_occurrence(timer, self.now).expect("it was valid before") {
+            self.state.apply_step(&step);
+        }
+
+        let cause = Cause::Timer(timer.id);
+        let input = pb::Input {
+            key: timer.key.clone(),
+            command: timer.command.clone(),
+            tries: timer.tries,
+            ..pb::Input::default()
+        };
+        if self.state.must_park(&input.key) {
+            self.state.apply_step(&pb::Step { cause: Some(cause), parks: Some(input.into()), ..pb::Step::default() });
+            return None;
+        }
+        Some(self.run(&input, cause))
     }
 
     /// Redrives a dead letter that was added with [`Decide::add_dead_letter`](crate::service::Decide::add_dead_letter). `letter`
@@ -219,6 +224,17 @@ impl<S: Service> Rules<S> {
         self
     }
 
+    /// The partition in which an input with this key is decided.
+    fn place_of(&self, key: &str) -> Place {
+        let mut place = self.place.clone();
+        if !self.is_placed && !S::LOCAL_KEYS {
+            place.partitions = S::PARTITIONS;
+            place.partition = partition_of(key, S::PARTITIONS);
+        }
+        place
+    }
+
+    /// Decides an input and applies the decision. `step` has the cause of the input, if that is a stored one.
     fn decide(
         &mut self,
         key: &str,
@@ -228,31 +244,22 @@ impl<S: Service> Rules<S> {
         command_id: Option<CommandId>,
         step: &pb::Step,
     ) -> Then<S> {
-        let random = &mut self.random;
-        // SplitMix64: good enough for tests.
-        let mut draw = move || {
-            *random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mixed = (*random ^ (*random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            mixed ^ (mixed >> 31)
-        };
         let input = Input { key, command: &as_stored(command), origin, tries };
-        let mut place = self.place.clone();
-        if !self.is_placed && !S::LOCAL_KEYS {
-            place.partitions = S::PARTITIONS;
-            place.partition = partition_of(key, S::PARTITIONS);
-        }
+        let place = self.place_of(key);
+        let seed = &mut self.random;
+        let mut draw = move || next_random(seed);
         let context =
             DecisionContext { state: &self.state, place: &place, now: self.now, random: &mut draw, command_id };
         let Decision { events, mut outcome, refusal, unstorable } = call_decide(&self.service, context, input);
         if let Some(why) = unstorable {
             panic!("{why}");
         }
+
         self.state.set_time(self.now);
         events.apply_to(&mut self.state);
 
         if refusal.is_none() && outcome.fault.is_none() && !outcome.deferred {
-            // After an explicit reply, which is found first.
+            // The implicit reply comes last, so an explicit one is found first.
             let implicit = S::implicit_reply(&Head::new(&self.state, &place), key);
             outcome.answers.extend(command_id.zip(implicit.map(|reply| Reply::of::<S>(|_| reply))));
         }
@@ -264,27 +271,18 @@ impl<S: Service> Rules<S> {
 
         let mut timers = outcome.timers;
         if let Some(after) = outcome.retry {
-            let source = match origin {
-                Origin::Event(source) => Some(source.to_stored()),
-                Origin::Client { .. } | Origin::Timer => None,
-            };
-            let command = checked(command).into();
-            let input = pb::Input { key: key.to_owned(), command, source, tries, ..pb::Input::default() };
-            timers.push(retry_timer(&input, self.now, after));
+            timers.push(retry_timer(&stored_input(key, command, origin, tries), self.now, after));
         }
         let dead_letters = outcome.dead_letters;
         let step =
             pb::Step { timers, cancelled: outcome.cancelled, dead_letters: dead_letters.clone(), ..step.clone() };
         self.state.apply_step(&step);
 
+        let records = events.to_records();
         Then {
             command_id: command_id.unwrap_or(CommandId([0; 16])),
             refusal,
-            events: events
-                .to_records()
-                .iter()
-                .map(|event| (text_key(event).to_owned(), decoded(&event.value)))
-                .collect(),
+            events: records.iter().map(|event| (text_key(event).to_owned(), decoded(&event.value))).collect(),
             effects: step.timers,
             answers,
             positions: outcome.positions,
@@ -295,6 +293,23 @@ impl<S: Service> Rules<S> {
             dead_letters,
         }
     }
+}
+
+/// The next number of SplitMix64, which is good enough for tests.
+fn next_random(seed: &mut u64) -> u64 {
+    *seed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let mixed = (*seed ^ (*seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
+}
+
+/// An input as a timer stores it for a retry.
+fn stored_input(key: &str, command: &impl Storable, origin: Origin<'_>, tries: u32) -> pb::Input {
+    let source = match origin {
+        Origin::Event(source) => Some(source.to_stored()),
+        Origin::Client { .. } | Origin::Timer => None,
+    };
+    pb::Input { key: key.to_owned(), command: checked(command).into(), source, tries, ..pb::Input::default() }
 }
 
 /// A value as it is read from the log.

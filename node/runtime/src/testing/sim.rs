@@ -4,7 +4,6 @@ use crate::{
     config::{ServiceConfig, StateLimits},
     engine::{
         calls::{CommandAnswer, CommandError, CommandOptions, Services},
-        host::ServiceHost,
         registry::Registry,
     },
     groups::Groups,
@@ -35,8 +34,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A partition of a service.
 type PartitionKey = (&'static str, u32);
-/// A replica: its node, its applied offset, and the hash and the version of its state.
-type ReplicaHash = (NodeId, u64, u64, u32);
+
+/// How far a replica has applied its log, and the state that it has.
+#[derive(PartialEq)]
+struct ReplicaHash {
+    node: NodeId,
+    /// The applied offset.
+    end: u64,
+    hash: u64,
+    state_version: u32,
+}
+
+/// Without the names of the fields, because one message lists all replicas of the cluster.
+impl fmt::Debug for ReplicaHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&(self.node, self.end, self.hash, self.state_version), f)
+    }
+}
 
 /// Bytes of changed state after which a replica writes a table. So small that every run has tables.
 const CHANGES: u64 = 1 << 10;
@@ -143,12 +157,16 @@ impl ServiceSim {
     ) -> SimServices {
         let backup = backup.as_ref();
         let fail = |error: &dyn fmt::Display| -> ! { panic!("cannot restore {}: {error}", backup.display()) };
+
         let empty = self.stopped_cluster(1, Arc::new(services), |_| {});
         empty.cluster.import_backup(1, backup).unwrap_or_else(|error| fail(&error));
         let restored = empty.cluster.restore(1, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
         let (logs, summary) = restored.unwrap_or_else(|error| fail(&error));
+
+        // Set the clocks forward to the time of the backup.
         let offset = summary.as_of.unwrap_or_default().0 as i64 - self.0.env(1).clock.now().0 as i64;
         (1..=nodes).for_each(|machine| self.0.set_clock_offset(machine, offset.max(0)));
+
         let cluster = empty.start_restored(logs).await;
         let check_halts = || {
             if let Some(halt) = (1..=nodes).find_map(|node| self.0.halted(node)) {
@@ -156,10 +174,12 @@ impl ServiceSim {
             }
         };
         check_halts();
+
         for machine in 2..=nodes {
             cluster.join(machine).await.unwrap_or_else(|error| fail(&error));
         }
         cluster.ready().await;
+
         let deadline = self.0.elapsed() + 10 * TIMEOUT;
         while (1..=nodes).filter_map(|node| cluster.cluster.log(node)).any(|log| log.pending_moves() > 0)
             && self.0.elapsed() < deadline
@@ -167,6 +187,7 @@ impl ServiceSim {
             self.sleep(POLL_INTERVAL).await;
         }
         check_halts();
+
         cluster.ready().await;
         cluster.logs().resume_cluster().await;
         cluster
@@ -182,6 +203,7 @@ impl ServiceSim {
         let updated = builds.clone();
         let registries = Registries::default();
         let created = registries.clone();
+
         let cluster = SimCluster::with_config(&self.0, nodes, move |config| {
             adjust(config);
             let keep = StateLimits { changed_bytes: CHANGES, ..StateLimits::default() };
@@ -292,19 +314,19 @@ impl SimServices {
     /// # Panics
     /// This takes more than a virtual minute.
     pub async fn ready(&self) {
-        let topics_exist = || {
-            self.cluster.running().into_iter().all(|node| {
-                let Some(log) = self.cluster.log(node) else { return true };
-                let names = self.registry(node).map(|registry| registry.names()).unwrap_or_default();
-                names.iter().all(|name| log.topic(name).is_some())
-            })
-        };
         let deadline = self.cluster.sim().elapsed() + TIMEOUT;
-        while !topics_exist() {
+        while !self.cluster.running().into_iter().all(|node| self.knows_all_topics(node)) {
             assert!(self.cluster.sim().elapsed() < deadline, "topics of services are missing");
             self.cluster.sim().sleep(POLL_INTERVAL).await;
         }
         self.cluster.ready().await;
+    }
+
+    /// Whether a node knows the topics of all its services. `true` if it does not run.
+    fn knows_all_topics(&self, node: NodeId) -> bool {
+        let Some(log) = self.cluster.log(node) else { return true };
+        let names = self.registry(node).map(|registry| registry.names()).unwrap_or_default();
+        names.iter().all(|name| log.topic(name).is_some())
     }
 
     /// Waits for a leader of the partition that has a key, and returns its node.
@@ -380,6 +402,7 @@ impl SimServices {
         let deadline = sim.elapsed() + TIMEOUT;
         let options =
             CommandOptions { is_client_key: true, timeout: Duration::from_secs(20), ..CommandOptions::new(id) };
+
         for turn in 0.. {
             let running = self.cluster.running();
             let answer = match running.get((turn + id.0[15] as usize) % running.len().max(1)) {
@@ -392,6 +415,7 @@ impl SimServices {
                 }
                 None => None,
             };
+
             match answer {
                 Some(
                     answer @ (Ok(_) | Err(CommandError::Refused(_) | CommandError::Mismatch | CommandError::Held)),
@@ -413,40 +437,48 @@ impl SimServices {
         let sim = self.cluster.sim();
         let deadline = sim.elapsed() + TIMEOUT;
         let mut before = None;
-        let mut same = 0;
+        let mut unchanged_checks = 0;
         loop {
             sim.sleep(Duration::from_millis(250)).await;
             let now = self.states();
-            let at_ends = now.values().all(|replicas| replicas.windows(2).all(|pair| pair[0].1 == pair[1].1));
-            same = if at_ends && before.as_ref() == Some(&now) { same + 1 } else { 0 };
-            if same >= 4 && self.all_read() {
-                let of = |(partition, replicas): (&PartitionKey, &Vec<ReplicaHash>)| {
-                    let hash = replicas.first().map_or(0, |replica| replica.2);
-                    let equal = replicas.iter().all(|replica| replica.2 == hash);
-                    let is_updating = replicas.windows(2).any(|pair| pair[0].3 != pair[1].3);
-                    assert!(
-                        equal || is_updating,
-                        "seed {}: the replicas of {partition:?} differ: {replicas:x?}",
-                        sim.initial_seed()
-                    );
-                    (*partition, hash)
-                };
-                return now.iter().map(of).collect();
+            let at_ends = now.values().all(|replicas| replicas.windows(2).all(|pair| pair[0].end == pair[1].end));
+            unchanged_checks = if at_ends && before.as_ref() == Some(&now) { unchanged_checks + 1 } else { 0 };
+            if unchanged_checks >= 4 && self.all_read() {
+                return now
+                    .iter()
+                    .map(|(partition, replicas)| (*partition, self.common_hash(partition, replicas)))
+                    .collect();
             }
+
             assert!(sim.elapsed() < deadline, "seed {}: the cluster is not idle: {now:x?}", sim.initial_seed());
             before = Some(now);
         }
+    }
+
+    /// The state hash of a partition. Panics if its replicas differ although all have one state version.
+    fn common_hash(&self, partition: &PartitionKey, replicas: &[ReplicaHash]) -> u64 {
+        let hash = replicas.first().map_or(0, |replica| replica.hash);
+        let are_equal = replicas.iter().all(|replica| replica.hash == hash);
+        let is_updating = replicas.windows(2).any(|pair| pair[0].state_version != pair[1].state_version);
+        assert!(
+            are_equal || is_updating,
+            "seed {}: the replicas of {partition:?} differ: {replicas:x?}",
+            self.cluster.sim().initial_seed()
+        );
+        hash
     }
 
     /// The commands that each partition on a node remembers, to recognize repetitions.
     #[doc(hidden)]
     pub fn stored_commands(&self, node: NodeId) -> BTreeMap<PartitionKey, super::StoredCommands> {
         let Some(registry) = self.registry(node) else { return BTreeMap::new() };
-        let of = |host: &Arc<ServiceHost>| {
-            let name = host.name();
-            host.stored_commands().into_iter().map(move |(partition, commands)| ((name, partition), commands))
-        };
-        registry.hosts().flat_map(of).collect()
+        let mut all = BTreeMap::new();
+        for host in registry.hosts() {
+            all.extend(
+                host.stored_commands().into_iter().map(|(partition, commands)| ((host.name(), partition), commands)),
+            );
+        }
+        all
     }
 
     /// The replicas of every partition on the running nodes.
@@ -455,13 +487,10 @@ impl SimServices {
         for node in self.cluster.running() {
             let Some(registry) = self.registry(node) else { continue };
             for host in registry.hosts() {
-                for (partition, end, hash) in host.state_hashes() {
-                    states.entry((host.name(), partition)).or_default().push((
-                        node,
-                        end,
-                        hash,
-                        host.build().state_version,
-                    ));
+                let state_version = host.build().state_version;
+                for state in host.state_hashes() {
+                    let replica = ReplicaHash { node, end: state.end, hash: state.hash, state_version };
+                    states.entry((host.name(), state.partition)).or_default().push(replica);
                 }
             }
         }
@@ -478,9 +507,9 @@ impl SimServices {
             .flat_map(|log| log.partitions())
             .map(|partition| (partition.id(), partition.applied_offset()))
             .collect();
+
         let logs = self.cluster.running().into_iter().filter_map(|node| self.cluster.log(node));
-        let cursors = logs.flat_map(|log| log.partitions()).flat_map(|partition| partition.source_offsets());
-        let mut cursors = cursors;
+        let mut cursors = logs.flat_map(|log| log.partitions()).flat_map(|partition| partition.source_offsets());
         cursors.all(|(source, at)| ends.get(&source).is_none_or(|end| at >= *end))
     }
 
@@ -502,6 +531,7 @@ impl SimServices {
             }
             Ok::<_, LogError>(all)
         });
+
         match found.await {
             Some(Ok(found)) => found,
             failed => panic!("node {node} cannot read the aggregates of {}: {failed:?}", S::NAME),

@@ -53,6 +53,21 @@ impl CommandOptions {
             timeout: ServiceConfig::default().timeout,
         }
     }
+
+    /// The cause that the log stores for a command with these options. The leader sets its expiry.
+    fn to_cause(&self, key: &str, fingerprint: u64) -> pb::CommandCause {
+        pb::CommandCause {
+            id: self.id.to_bytes(),
+            fingerprint,
+            expires: 0,
+            principal: self.principal.clone().unwrap_or_default(),
+            user: self.user.as_ref().map_or(0, |user| xxh3_64(user.as_bytes()).max(1)),
+            by_client: self.is_client_key,
+            request: self.request,
+            key: key.to_owned(),
+            trace: TraceContext::current().map(TraceContext::to_stored).unwrap_or_default(),
+        }
+    }
 }
 
 /// The answer to a command.
@@ -116,6 +131,18 @@ impl std::error::Error for CommandError {}
 fn with_partition(service: &str, partition: u32, why: String) -> String {
     let name = format!("{service}/{partition}");
     if why.contains(&name) { why } else { format!("{name}: {why}") }
+}
+
+/// Converts the answer of a leader into a reply or a refusal.
+fn into_result(answer: pb::Answer, replayed: bool) -> Result<CommandAnswer<Bytes>, CommandError> {
+    let positions = answer.positions;
+    match answer.outcome {
+        Some(answer::Outcome::Reply(value)) => Ok(CommandAnswer { value, positions, replayed }),
+        Some(answer::Outcome::Refusal(refusal)) => {
+            Err(CommandError::Refused(CommandAnswer { value: Refusal(refusal), positions, replayed }))
+        }
+        None => Err(CommandError::Unknown("the answer has no outcome".into())),
+    }
 }
 
 impl Services {
@@ -231,7 +258,7 @@ impl Services {
             Err(CommandError::Held) => "held",
             Err(CommandError::NoQuorum(_)) => "no-quorum",
             Err(CommandError::Unknown(_)) => "unknown",
-            // A client may have made up its name.
+            // Not counted: a client may have made up the name of the service, which is a label.
             Err(CommandError::NoService(_)) => return answer,
         };
         if let Ok(log) = self.log() {
@@ -250,44 +277,26 @@ impl Services {
         fingerprint: u64,
         options: &CommandOptions,
     ) -> Result<CommandAnswer<Bytes>, CommandError> {
-        let cause = pb::CommandCause {
-            id: options.id.to_bytes(),
-            fingerprint,
-            expires: 0,
-            principal: options.principal.clone().unwrap_or_default(),
-            user: options.user.as_ref().map_or(0, |user| xxh3_64(user.as_bytes()).max(1)),
-            by_client: options.is_client_key,
-            request: options.request,
-            key: key.to_owned(),
-            trace: TraceContext::current().map(TraceContext::to_stored).unwrap_or_default(),
-        };
+        let cause = options.to_cause(key, fingerprint);
         let call = pb::CommandCall { cause: Some(cause), what: Some(what), time_limit: 0 };
 
         let began = Instant::now();
+        // The last report of full disks, and the last other reason for which a node has not accepted the command.
         let mut full = None;
         let mut why = String::from("no node has answered as the leader");
-        // Since when no node has accepted the command.
-        let mut unaccepted = began;
+        let mut unaccepted_since = began;
         let mut search = LeaderSearch::new(None);
 
-        // The error if no attempt was executed.
+        // The loop ends with the error that applies if no attempt was executed.
         let failure = loop {
             let left = options.timeout.saturating_sub(began.elapsed());
             // A reachable majority will elect a leader. That does not help with full disks. An unknown outcome is worth
             // all the time that is left, because the next leader knows it.
-            let waited = unaccepted.elapsed();
+            let waited = unaccepted_since.elapsed();
             let needs_leader = search.doubt().is_some() || (full.is_none() && waited < ELECTION_TIMEOUT);
             let node = match self.next_node(&mut search, (service, partition), waited, needs_leader) {
                 Ok(Some(node)) if !left.is_zero() => node,
-                Ok(_) => {
-                    break match full {
-                        Some(full) => CommandError::Full(full),
-                        None if self.log().is_ok_and(|log| log.time().is_disputed) => CommandError::NoQuorum(
-                            "the clocks of the nodes disagree: correct them, or start the nodes that are down".into(),
-                        ),
-                        None => CommandError::NoQuorum(with_partition(service, partition, why)),
-                    };
-                }
+                Ok(_) => break self.not_accepted(service, partition, full, why),
                 Err(LogError::UnknownTopic(topic)) => break self.missing_service(&topic),
                 Err(error) => break CommandError::NoQuorum(error.to_string()),
             };
@@ -297,22 +306,14 @@ impl Services {
             let mut hint = None;
             match self.call_node(node, service, partition, service_call::What::Command(call), left).await {
                 Outcome::Answered(pb::Answered { answer: Some(answer), replayed }) => {
-                    let positions = answer.positions;
-                    return match answer.outcome {
-                        Some(answer::Outcome::Reply(value)) => Ok(CommandAnswer { value, positions, replayed }),
-                        Some(answer::Outcome::Refusal(refusal)) => {
-                            // Without positions, the leader has not executed the command: the principal lacks the
-                            // right. An earlier attempt may have been executed.
-                            let lacks_right = positions.is_empty();
-                            let refused =
-                                CommandError::Refused(CommandAnswer { value: Refusal(refusal), positions, replayed });
-                            if lacks_right {
-                                break refused;
-                            }
-                            Err(refused)
+                    match into_result(answer, replayed) {
+                        // Without positions, the leader has not executed the command: the principal lacks the right. An
+                        // earlier attempt may have been executed.
+                        Err(CommandError::Refused(refused)) if refused.positions.is_empty() => {
+                            break CommandError::Refused(refused);
                         }
-                        None => Err(CommandError::Unknown("the answer has no outcome".into())),
-                    };
+                        result => return result,
+                    }
                 }
                 Outcome::Mismatch(_) => return Err(CommandError::Mismatch),
                 // Not a final answer, because an earlier attempt may have been executed.
@@ -331,14 +332,14 @@ impl Services {
                     why = reason;
                     // The node led the partition until now, so there may soon be another leader.
                     if asked.elapsed() >= QUORUM_TIMEOUT {
-                        unaccepted = Instant::now();
+                        unaccepted_since = Instant::now();
                     }
                 }
                 // The partition may move to replicas that have free space.
                 Outcome::Full(reason) => full = Some(reason),
                 Outcome::Unknown(reason) => {
                     search.set_doubt(reason);
-                    unaccepted = Instant::now();
+                    unaccepted_since = Instant::now();
                 }
                 Outcome::Answered(_) | Outcome::Query(_) => {
                     search.set_doubt(format!("unexpected answer from node {node}"));
@@ -353,5 +354,16 @@ impl Services {
             Some(why) => CommandError::Unknown(with_partition(service, partition, why.to_owned())),
             None => failure,
         })
+    }
+
+    /// The error for a command that no node has accepted in time. `full` is a report of full disks, `why` any other reason.
+    fn not_accepted(&self, service: &str, partition: u32, full: Option<String>, why: String) -> CommandError {
+        match full {
+            Some(full) => CommandError::Full(full),
+            None if self.log().is_ok_and(|log| log.time().is_disputed) => CommandError::NoQuorum(
+                "the clocks of the nodes disagree: correct them, or start the nodes that are down".into(),
+            ),
+            None => CommandError::NoQuorum(with_partition(service, partition, why)),
+        }
     }
 }

@@ -39,11 +39,12 @@ impl Services {
         let mut page = Vec::new();
         let mut bytes = 0;
         let mut reads = Vec::new();
+
         let next = 'page: loop {
             let ask = |number| self.query(service, number, query_call::What::Find(call.clone()), consistency(number));
             let answers = try_join_all((0..partitions).map(ask).collect::<Vec<_>>()).await?;
 
-            // After this entry, those of some partition may be missing.
+            // A partition that has more entries may have left out some after the horizon. The next round reads from there.
             let horizon = answers.iter().filter(|found| found.value.more).map(|found| found.value.behind.clone()).min();
             let mut rows = std::collections::BTreeMap::new();
             for QueryResult { value, position, time } in answers {

@@ -38,6 +38,7 @@ pub fn id_of_key(principal: &str, service: &str, key: &str) -> CommandId {
         let hashed = || Uuid::new_v8(xxh3_128(format!("\0{service}\0{key}").as_bytes()).to_be_bytes());
         return CommandId(uuid.unwrap_or_else(hashed).into_bytes());
     }
+
     let mut id = hash_parts(&[principal, service, key]);
     if let Some(uuid) = uuid.filter(|uuid| uuid.get_version_num() == 7) {
         id[..6].copy_from_slice(&uuid.as_bytes()[..6]);

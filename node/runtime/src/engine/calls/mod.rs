@@ -32,7 +32,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 /// How long to retry while no node accepts a call. Then a command fails with `NoQuorum` or `Unknown`.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long to retry instead while a majority of the replicas is connected. It will elect a leader, but busy machines
+/// How long to retry instead while a majority of the replicas is connected. That majority will elect a leader, but busy machines
 /// may need several rounds for that.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -110,7 +110,7 @@ impl Services {
     }
 
     /// The node to call next, after no node has accepted a call for the time `waited`. `None`: give up. A call that
-    /// `needs_leader` goes on while this node is connected to a majority of the replicas, because they will elect one.
+    /// `needs_leader` goes on while this node is connected to a majority of the replicas, because they will elect a leader.
     fn next_node(
         &self,
         search: &mut LeaderSearch,
@@ -120,12 +120,7 @@ impl Services {
     ) -> Result<Option<NodeId>, LogError> {
         let log = self.log()?;
         let Leadership { leader, replicas, .. } = log.leadership(service, partition)?;
-        let reaches_majority = || {
-            let away = log.disconnected_peers();
-            let reached = replicas.iter().filter(|replica| !away.contains_key(replica));
-            reached.count() > replicas.len() / 2
-        };
-        Ok(match waited < QUORUM_TIMEOUT || (needs_leader && reaches_majority()) {
+        Ok(match waited < QUORUM_TIMEOUT || (needs_leader && reaches_majority(log, &replicas)) {
             true => search.next_node(log.node(), leader, &replicas),
             false => search.next_of_last_round(&replicas),
         })
@@ -146,6 +141,7 @@ impl Services {
                 Ok(log) => log,
                 Err(error) => return Outcome::Unavailable(error.to_string()),
             };
+
             let call = pb::ServiceCall { service: service.to_owned(), partition, what: Some(what) };
             let answer = if node == log.node() {
                 self.registry.execute(call).await
@@ -159,10 +155,18 @@ impl Services {
                     Err(NodeCallError::NoResponse(why)) => return Outcome::Unknown(why),
                 }
             };
+
             answer.outcome.unwrap_or_else(|| Outcome::Unknown(format!("the answer of node {node} has no outcome")))
         }
         .boxed()
     }
+}
+
+/// Whether this node is connected to a majority of the replicas.
+fn reaches_majority(log: &Log, replicas: &[NodeId]) -> bool {
+    let disconnected = log.disconnected_peers();
+    let reached = replicas.iter().filter(|replica| !disconnected.contains_key(replica));
+    reached.count() > replicas.len() / 2
 }
 
 impl<E> Job<E> {

@@ -33,12 +33,12 @@ impl<T> QueryResult<T> {
     }
 }
 
-/// Which aggregates of a partition a list has.
+/// Selects the aggregates of a partition for a list.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Selection<'a> {
-    /// Those whose keys begin with this text.
+    /// The aggregates whose keys begin with this text.
     Prefix(&'a str),
-    /// Those with this entry in an index.
+    /// The aggregates with this entry in an index.
     Entry(&'a IndexKey),
 }
 
@@ -136,6 +136,7 @@ impl Services {
             Consistency::Session(offset) => query_call::Consistency::Session(offset),
         };
         let call = pb::QueryCall { consistency: Some(consistency), what: Some(what) };
+
         let began = Instant::now();
         let mut why = String::from("no node was called");
         let log = self.log()?;
@@ -146,6 +147,7 @@ impl Services {
             let Some(node) = self.next_node(&mut search, (service, partition), waited, needs_leader)? else {
                 return Err(LogError::Unavailable(format!("{service}/{partition}: {why}")));
             };
+
             let timeout = if search.is_in_last_round() { QUORUM_TIMEOUT } else { TRY_TIMEOUT };
             match self.call_node(node, service, partition, service_call::What::Query(call.clone()), timeout).await {
                 Outcome::Query(answer) => {
@@ -155,6 +157,7 @@ impl Services {
                 Outcome::Unavailable(reason) | Outcome::Unknown(reason) | Outcome::Busy(reason) => why = reason,
                 _ => why = format!("unexpected answer from node {node}"),
             }
+
             world::sleep(search.failed(None)).await;
         }
     }

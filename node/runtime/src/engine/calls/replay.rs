@@ -69,7 +69,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Applies the events of a batch with offsets below `end`.
-    fn take(&mut self, placed: &PlacedBatch, end: Offset) -> Result<(), String> {
+    fn apply(&mut self, placed: &PlacedBatch, end: Offset) -> Result<(), String> {
         let batch = &placed.batch;
         let effects = pb::Effects::decode(batch.effects()).map_err(|error| error.to_string())?;
         let records = placed.records(placed.base).map_err(|error| error.to_string())?;
@@ -85,16 +85,13 @@ impl<'a> Replay<'a> {
                 let history = &mut self.history;
                 history.last = Some((record.offset, record.time));
                 if is_relevant {
-                    // Copied, because a record keeps the memory of its whole batch.
-                    let term = batch.term();
-                    let cause = step.cause.clone();
-                    let event = Bytes::copy_from_slice(&record.value);
                     history.events.push_back(HistoryEvent {
                         offset: record.offset,
                         time: record.time,
-                        term,
-                        cause,
-                        event,
+                        term: batch.term(),
+                        cause: step.cause.clone(),
+                        // Copied, because a record keeps the memory of its whole batch.
+                        event: Bytes::copy_from_slice(&record.value),
                     });
                 }
                 if history.events.len() > MAX_EVENTS {
@@ -130,12 +127,13 @@ impl Services {
         let host = self.registry.host(service).ok_or_else(|| LogError::UnknownTopic(service.into()))?;
         let mut replay = Replay::new(&*host.service, key);
         let mut events = self.log()?.subscribe(service, partition, 0)?;
+
         while events.next_offset() < until.end {
             for placed in events.next_batches().await? {
                 if placed.base >= until.end || placed.batch.time() > until.time {
                     return Ok(replay.finish());
                 }
-                let applied = replay.take(&placed, until.end);
+                let applied = replay.apply(&placed, until.end);
                 applied
                     .map_err(|why| LogError::Unavailable(format!("{service}/{partition}@{}: {why}", placed.base)))?;
             }

@@ -20,18 +20,10 @@ impl ServiceHost {
     /// Executes a command, if this node leads the partition.
     pub(crate) async fn execute_command(&self, partition: u32, call: pb::CommandCall) -> pb::ServiceAnswer {
         let service = self.name();
-        let not_leader = || {
-            let leader =
-                self.log.get().and_then(|log| log.leadership(service, partition).ok()).and_then(|known| known.leader);
-            let leader = leader.filter(|leader| self.log.get().is_none_or(|log| log.node() != *leader));
-            pb::ServiceAnswer { outcome: Some(Outcome::NotLeader(leader.unwrap_or_default())) }
-        };
-        let leads = || {
-            let here = self.log.get().and_then(|log| log.partition(service, partition).ok());
-            here.is_some_and(|here| here.leader_term().is_some())
-        };
-        let (Some(local), Some(log)) = (self.local_replica(partition).filter(|_| leads()), self.log.get()) else {
-            return not_leader();
+        let (Some(local), Some(log)) =
+            (self.local_replica(partition).filter(|_| self.leads(partition)), self.log.get())
+        else {
+            return self.not_leader(partition);
         };
 
         if let Err(denied) = require_access(log, service, &call).await {
@@ -42,7 +34,7 @@ impl ServiceHost {
         {
             return refused(refusal);
         }
-        // Boxed, because it is large and rare.
+        // Boxed, because this future is large and rarely needed.
         if log.is_held() && Box::pin(log.confirm_held()).await.unwrap_or(true) {
             return pb::ServiceAnswer { outcome: Some(Outcome::Held(true)) };
         }
@@ -52,11 +44,22 @@ impl ServiceHost {
             return pb::ServiceAnswer { outcome: Some(Outcome::Busy(why)) };
         };
         let timeout = Duration::from_micros(call.time_limit);
-        let (waiter, mut answer) = oneshot::channel();
+        let (waiter, answer) = oneshot::channel();
         if local.replica.send(LeaderMessage::Command { call, waiter, permit }).is_err() {
-            return not_leader();
+            return self.not_leader(partition);
         }
 
+        self.await_answer(partition, answer, timeout).await
+    }
+
+    /// Waits for the answer of the leader. The outcome is unknown if the time is up, or if the leader changes first.
+    async fn await_answer(
+        &self,
+        partition: u32,
+        mut answer: oneshot::Receiver<pb::ServiceAnswer>,
+        timeout: Duration,
+    ) -> pb::ServiceAnswer {
+        let service = self.name();
         let began = Instant::now();
         let mut has_led = true;
         loop {
@@ -66,21 +69,36 @@ impl ServiceHost {
                     if let Some(Outcome::Answered(answered)) = &mut answer.outcome
                         && let Some(own) = answered.answer.as_mut().and_then(|answer| answer.positions.last_mut())
                     {
-                        (own.topic, own.partition) = (service.into(), partition);
+                        own.topic = service.into();
+                        own.partition = partition;
                     }
                     answer
                 }
                 Err(_) if left <= LEADERSHIP_CHECK => {
                     unknown_outcome(format!("{service}/{partition} did not answer within {timeout:.1?}"))
                 }
-                // A leader that stops answers its callers soon. It gets the time until the next check for that.
+                // A leader that stops still answers its callers, so wait for one more interval after the leadership has ended.
                 Err(_) if has_led => {
-                    has_led = leads();
+                    has_led = self.leads(partition);
                     continue;
                 }
                 _ => unknown_outcome(format!("{service}/{partition} got another leader before it answered")),
             };
         }
+    }
+
+    /// Whether this node leads the partition.
+    fn leads(&self, partition: u32) -> bool {
+        let here = self.log.get().and_then(|log| log.partition(self.name(), partition).ok());
+        here.is_some_and(|here| here.leader_term().is_some())
+    }
+
+    /// The answer that redirects the caller to the leader, or to node 0 if no other node is known to lead.
+    fn not_leader(&self, partition: u32) -> pb::ServiceAnswer {
+        let leadership = self.log.get().and_then(|log| log.leadership(self.name(), partition).ok());
+        let leader = leadership.and_then(|known| known.leader);
+        let leader = leader.filter(|leader| self.log.get().is_none_or(|log| log.node() != *leader));
+        pb::ServiceAnswer { outcome: Some(Outcome::NotLeader(leader.unwrap_or_default())) }
     }
 }
 

@@ -22,25 +22,29 @@ pub(crate) async fn read_at(
     let Range { start, end } = partition.offsets(consistency).await?;
     let mut answer = pb::QueryAnswer { end, time: partition.log_time().0, ..pb::QueryAnswer::default() };
     let mut wanted = offsets.iter().copied().filter(|offset| (start..end).contains(offset)).take(MAX_EVENTS).peekable();
-    let (mut read, mut bytes) = (0, 0);
-    while let Some(first) = wanted.peek().copied().filter(|_| read < MAX_READ && bytes < MAX_BYTES) {
+
+    let mut read_bytes = 0;
+    let mut response_bytes = 0;
+    while let Some(first) = wanted.peek().copied().filter(|_| read_bytes < MAX_READ && response_bytes < MAX_BYTES) {
         // The events of one customer are often close together, so one read can contain several of them.
         let records = partition.read(first, READ_BYTES, READ_RECORDS, Consistency::Stale).await?.records;
         for record in &records {
-            read += record.value.len() as u64;
+            read_bytes += record.value.len() as u64;
             while wanted.next_if(|offset| *offset < record.offset).is_some() {}
             if wanted.next_if_eq(&record.offset).is_some() {
-                bytes += record.value.len();
-                let offset = record.offset;
-                let time = record.time.0;
-                let event = record.value.clone();
-                answer.events.push(pb::StoredEvent { offset, time, event });
+                response_bytes += record.value.len();
+                answer.events.push(pb::StoredEvent {
+                    offset: record.offset,
+                    time: record.time.0,
+                    event: record.value.clone(),
+                });
             }
         }
         if records.is_empty() {
             break;
         }
     }
+
     Ok(answer)
 }
 
@@ -53,6 +57,7 @@ pub(crate) async fn read_batches(
     let Range { start: start_offset, end } = partition.offsets(consistency).await?;
     let indexes = partition.applied_indexes();
     let found = partition.command_batches(from.max(indexes.start), u64::from(bytes).clamp(1, MAX_BYTES as u64)).await?;
+
     let stored =
         |(index, batch): (u64, Batch)| pb::StoredBatch { index, bytes: batch.bytes().clone(), crc: batch.crc() };
     let batches = found.into_iter().map(stored).collect();

@@ -1,5 +1,5 @@
 //! Answers a query by an index from the view and the replica on this node.
-use super::response_size::take_fitting;
+use super::response_size::{Fitting, take_fitting};
 use crate::{
     engine::{leader::LeaderMessage, replica::Replica},
     service::key_of_entry,
@@ -20,7 +20,7 @@ pub(super) async fn entries(
     Ok(found.iter().map(|rest| [prefix, rest].concat()).take_while(|entry| *entry < call.before).collect())
 }
 
-/// Builds the response for the entries that were found. Leaves out those that their aggregates no longer have.
+/// Builds the response for the entries that were found. Leaves out outdated entries, which their aggregates no longer have.
 pub(super) fn answer(replica: &Replica<LeaderMessage>, limit: usize, found: &[Vec<u8>]) -> pb::QueryAnswer {
     let state = replica.state();
     let mut answer = pb::QueryAnswer { end: state.end(), time: state.time().0, ..pb::QueryAnswer::default() };
@@ -34,7 +34,7 @@ pub(super) fn answer(replica: &Replica<LeaderMessage>, limit: usize, found: &[Ve
         answer.entries.push(answer.behind.clone());
         Some(pb::StoredAggregate { key: key.to_owned(), state, removed: false })
     });
-    let (aggregates, is_full) = take_fitting(&mut current, limit);
+    let Fitting { aggregates, is_full } = take_fitting(&mut current, limit);
 
     pb::QueryAnswer { aggregates, more: is_full || found.len() == limit, ..answer }
 }

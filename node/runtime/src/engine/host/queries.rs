@@ -1,6 +1,7 @@
 //! Answers queries from a replica on this node.
 use super::{
     ServiceHost, events, find,
+    replicas::LocalReplica,
     response_size::{MAX_BYTES, take_fitting},
     unavailable,
 };
@@ -11,7 +12,6 @@ use crate::{
 use bytes::Bytes;
 use corduroy_log::{Consistency, Log, LogError, PartitionId};
 use corduroy_proto::runtime::{self as pb, query_call, service_answer::Outcome};
-use std::sync::Arc;
 
 /// Default number of aggregates in an answer. The maximum is ten times this.
 const PAGE_SIZE: u32 = 1000;
@@ -42,57 +42,63 @@ impl ServiceHost {
         if !replicas.contains(&log.node()) {
             return Err(LogError::NotHosted { asked: log.node(), partition: here.name(), replicas });
         }
-        // To be called after waiting, because the partition may have been closed or opened again meanwhile.
-        let replica = || {
-            let current = local.as_ref().map(|local| &local.replica).filter(|replica| !replica.is_closed());
-            current.ok_or_else(|| LogError::Unavailable("no replica on this node".into()))
-        };
 
-        // Dead letters and timers can change without an event, so no offset tells whether a replica has the change.
-        let changes_by_events = !matches!(
-            call.what,
-            Some(
-                query_call::What::Letters(_)
-                    | query_call::What::Letter(_)
-                    | query_call::What::Timers(_)
-                    | query_call::What::Batches(_)
-            )
-        );
-        let consistency = match call.consistency {
-            Some(query_call::Consistency::Stale(_)) => Consistency::Stale,
-            Some(query_call::Consistency::Session(offset)) if changes_by_events => Consistency::Session(offset),
-            _ => Consistency::Linearizable,
-        };
-
+        let consistency = required_consistency(&call);
         match call.what {
             Some(query_call::What::Events(events)) => events::read_at(&here, &events.offsets, consistency).await,
             Some(query_call::What::Batches(call)) => events::read_batches(&here, call, consistency).await,
             Some(query_call::What::Find(call)) => {
                 let limit = page_size(call.limit);
                 let entries = find::entries(&here, &call, limit, consistency).await?;
-                Ok(find::answer(replica()?, limit, &entries))
+                Ok(find::answer(still_open(local.as_deref())?, limit, &entries))
             }
             what => {
                 here.offsets(consistency).await?;
-                // Get them before the state: a read up to the end of this answer must include these events.
+                // Get the cursors before the state: a read up to the end of this answer must include these events.
                 let sources = match what {
                     Some(query_call::What::Sources(_)) => source_positions(log, here.source_offsets()),
                     _ => Vec::new(),
                 };
-                Ok(pb::QueryAnswer { sources, ..answer_from_state(replica()?, what) })
+                Ok(pb::QueryAnswer { sources, ..answer_from_state(still_open(local.as_deref())?, what) })
             }
         }
+    }
+}
+
+/// Returns the replica unless it is closed. Call it after waiting: the partition may have been closed or opened again meanwhile.
+fn still_open(local: Option<&LocalReplica>) -> Result<&Replica<LeaderMessage>, LogError> {
+    let current = local.map(|local| &*local.replica).filter(|replica| !replica.is_closed());
+    current.ok_or_else(|| LogError::Unavailable("no replica on this node".into()))
+}
+
+/// How recent the replica must be to answer a query.
+fn required_consistency(call: &pb::QueryCall) -> Consistency {
+    // Dead letters and timers can change without an event, so no offset tells whether a replica has the change.
+    let changes_by_events = !matches!(
+        call.what,
+        Some(
+            query_call::What::Letters(_)
+                | query_call::What::Letter(_)
+                | query_call::What::Timers(_)
+                | query_call::What::Batches(_)
+        )
+    );
+
+    match call.consistency {
+        Some(query_call::Consistency::Stale(_)) => Consistency::Stale,
+        Some(query_call::Consistency::Session(offset)) if changes_by_events => Consistency::Session(offset),
+        _ => Consistency::Linearizable,
     }
 }
 
 /// Converts cursors of sources to positions with topic names.
 fn source_positions(log: &Log, sources: Vec<(PartitionId, u64)>) -> Vec<pb::Position> {
     let topics = log.topics();
-    let position = |(source, offset): (PartitionId, u64)| {
+    let positions = sources.into_iter().filter_map(|(source, offset)| {
         let topic = topics.iter().find(|topic| topic.id == source.topic())?.name.clone();
         Some(pb::Position { topic, partition: source.partition(), offset })
-    };
-    sources.into_iter().filter_map(position).collect()
+    });
+    positions.collect()
 }
 
 /// Number of aggregates to return for a requested limit. 0: the default.
@@ -104,21 +110,18 @@ fn page_size(limit: u32) -> usize {
 fn answer_from_state(replica: &Replica<LeaderMessage>, what: Option<query_call::What>) -> pb::QueryAnswer {
     // Use a copy, which is cheap, so that no entry has to wait until the query is done.
     let state = replica.state();
-    let aggregate = |key: &str, row: Option<&[u8]>| {
-        let state = replica.service.aggregate(&state, key, row)?;
-        Some(pb::StoredAggregate { key: key.to_owned(), state, removed: false })
-    };
 
     let mut answer = pb::QueryAnswer { end: state.end(), time: state.time().0, ..pb::QueryAnswer::default() };
     match what {
         Some(query_call::What::Get(key)) => {
-            answer.aggregates = Vec::from_iter(aggregate(&key, state.row(&key).as_deref()));
+            answer.aggregates = Vec::from_iter(read_aggregate(replica, &state, &key, state.row(&key).as_deref()));
         }
         Some(query_call::What::Scan(scan)) => {
             let limit = page_size(scan.limit);
             let after = Some(scan.after.as_str()).filter(|after| !after.is_empty());
-            let mut found = state.rows(&scan.prefix, after).filter_map(|(key, row)| aggregate(&key, Some(&row)));
-            answer.aggregates = take_fitting(&mut found, limit).0;
+            let rows = state.rows(&scan.prefix, after);
+            let mut found = rows.filter_map(|(key, row)| read_aggregate(replica, &state, &key, Some(&row)));
+            answer.aggregates = take_fitting(&mut found, limit).aggregates;
             answer.more = found.next().is_some();
         }
         Some(query_call::What::Partition(_)) => answer.partition = state.encoded_partition().into(),
@@ -137,7 +140,7 @@ fn answer_from_state(replica: &Replica<LeaderMessage>, what: Option<query_call::
             answer.timers = [fitting_timers(state.timers()), fitting_timers(state.effects())].concat();
             answer.more = state.timers().chain(state.effects()).nth(answer.timers.len()).is_some();
         }
-        // These need the log or a view, too.
+        // These queries need the log or a view, so `find_answer` handles them.
         Some(
             query_call::What::Sources(_)
             | query_call::What::Find(_)
@@ -147,6 +150,17 @@ fn answer_from_state(replica: &Replica<LeaderMessage>, what: Option<query_call::
         | None => {}
     }
     answer
+}
+
+/// The aggregate that has this row, or no row, as the service shows it.
+fn read_aggregate(
+    replica: &Replica<LeaderMessage>,
+    state: &State,
+    key: &str,
+    row: Option<&[u8]>,
+) -> Option<pb::StoredAggregate> {
+    let state = replica.service.aggregate(state, key, row)?;
+    Some(pb::StoredAggregate { key: key.to_owned(), state, removed: false })
 }
 
 /// The first timers, up to a number and a size.
@@ -167,9 +181,9 @@ fn without_payload(letter: &pb::DeadLetter) -> pb::DeadLetter {
 
 /// The parked inputs by key. Only their number counts, so the inputs are empty.
 fn parked(state: &State) -> Vec<pb::ParkedInputs> {
-    let parked = |(key, inputs): (&str, &imbl::Vector<Arc<pb::Input>>)| pb::ParkedInputs {
+    let parked = state.parked().map(|(key, inputs)| pb::ParkedInputs {
         key: key.to_owned(),
         inputs: vec![pb::Input::default(); inputs.len()],
-    };
-    state.parked().map(parked).collect()
+    });
+    parked.collect()
 }

@@ -106,7 +106,7 @@ async fn object(log: Log, service: &str, partition: u32, objection: pb::Objectio
 /// Dead letters by number. Copies share memory.
 pub(crate) type DeadLetters = OrdMap<u64, Arc<pb::DeadLetter>>;
 
-/// What waits in a partition of a service. An age is zero if there is no such thing.
+/// The work that waits in a partition of a service. An age is zero if nothing of its kind waits.
 pub(crate) struct Backlog {
     pub(crate) service: &'static str,
     pub(crate) partition: u32,
@@ -116,11 +116,51 @@ pub(crate) struct Backlog {
     pub(crate) oldest_deferred_reply: Duration,
 }
 
-/// What a partition of a service would do at once. Counting it reads all timers that are due.
+/// The work that a partition of a service would do at once. Counting it reads all timers that are due.
 pub(crate) struct DueWork {
     /// Effects without a result, whenever their next attempt is.
     pub(crate) effects: u64,
     pub(crate) timers: u64,
+}
+
+/// The applied offset and the state hash of a replica.
+#[cfg(feature = "testing")]
+pub(crate) struct StateHash {
+    pub(crate) partition: u32,
+    pub(crate) end: u64,
+    pub(crate) hash: u64,
+}
+
+/// The replica of a partition that this node leads.
+struct LedReplica {
+    replica: Arc<Replica<LeaderMessage>>,
+    /// The log time of the partition.
+    now: Timestamp,
+}
+
+impl LedReplica {
+    fn backlog(&self, keep: StateLimits) -> Backlog {
+        let LedReplica { replica, now } = self;
+        let state = replica.state();
+        let effects = state.effect_queues().filter_map(|(_, mut timers)| Some(timers.next()?.due));
+        let oldest_unanswered = replica.with_commands(|commands| commands.oldest_unanswered(keep));
+
+        let age = |time: Option<u64>| Duration::from_micros(time.map_or(0, |time| now.0.saturating_sub(time)));
+        Backlog {
+            service: replica.service.info().name,
+            partition: replica.partition,
+            dead_letters: state.letter_map().len(),
+            oldest_dead_letter: age(state.letters().next().map(|letter| letter.first)),
+            oldest_due_timer: age(effects.chain(state.next_due()).min()),
+            oldest_deferred_reply: age(oldest_unanswered()),
+        }
+    }
+
+    fn due_work(&self) -> DueWork {
+        let state = self.replica.state();
+        let timers = state.timers().take_while(|timer| timer.due <= self.now.0);
+        DueWork { effects: state.effects().count() as u64, timers: timers.count() as u64 }
+    }
 }
 
 impl ServiceHost {
@@ -151,11 +191,11 @@ impl ServiceHost {
         self.replicas.lock().values().map(|local| local.replica.clone()).collect()
     }
 
-    /// The replicas that lead, each with its log time.
-    fn led_replicas(&self) -> impl Iterator<Item = (Arc<Replica<LeaderMessage>>, Timestamp)> {
+    /// The replicas of the partitions that this node leads.
+    fn led_replicas(&self) -> impl Iterator<Item = LedReplica> {
         self.local_replicas().into_iter().filter_map(|replica| {
             let here = self.log.get()?.partition(self.name(), replica.partition).ok()?;
-            here.leader_term().map(|_| (replica, here.log_time()))
+            here.leader_term().map(|_| LedReplica { replica, now: here.log_time() })
         })
     }
 
@@ -209,7 +249,8 @@ impl ServiceHost {
                         drop(world::spawn(run_leader(context.clone(), replica.clone())));
                     }
                 }
-                // While this waits, it must not keep the replicas of closed partitions in memory.
+
+                // While this task waits, it must not keep the replicas of closed partitions in memory.
                 drop(before);
                 self.replicas.changed.notified().await;
             }
@@ -218,52 +259,34 @@ impl ServiceHost {
 
     /// The dead letters of each partition that this node leads.
     pub(crate) fn dead_letters(&self) -> Vec<(u32, DeadLetters)> {
-        self.led_replicas().map(|(replica, _)| (replica.partition, replica.with_state(State::letter_map))).collect()
+        self.led_replicas()
+            .map(|LedReplica { replica, .. }| (replica.partition, replica.with_state(State::letter_map)))
+            .collect()
     }
 
-    /// What waits in each partition that this node leads.
+    /// The backlog of each partition that this node leads.
     pub(crate) fn backlogs(&self, keep: StateLimits) -> Vec<Backlog> {
-        let backlog = |(replica, now): (Arc<Replica<LeaderMessage>>, Timestamp)| {
-            let age = |time: Option<u64>| Duration::from_micros(time.map_or(0, |time| now.0.saturating_sub(time)));
-            let state = replica.state();
-            let effects = state.effect_queues().filter_map(|(_, mut timers)| Some(timers.next()?.due));
-            let oldest_unanswered = replica.with_commands(|commands| commands.oldest_unanswered(keep));
-            Backlog {
-                service: self.name(),
-                partition: replica.partition,
-                dead_letters: state.letter_map().len(),
-                oldest_dead_letter: age(state.letters().next().map(|letter| letter.first)),
-                oldest_due_timer: age(effects.chain(state.next_due()).min()),
-                oldest_deferred_reply: age(oldest_unanswered()),
-            }
-        };
-        self.led_replicas().map(backlog).collect()
+        self.led_replicas().map(|led| led.backlog(keep)).collect()
     }
 
-    /// What is due in each partition that this node leads.
+    /// The work that is due in each partition that this node leads.
     pub(crate) fn due_work(&self) -> Vec<DueWork> {
-        let work = |(replica, now): (Arc<Replica<LeaderMessage>>, Timestamp)| {
-            let state = replica.state();
-            let timers = state.timers().take_while(|timer| timer.due <= now.0);
-            DueWork { effects: state.effects().count() as u64, timers: timers.count() as u64 }
-        };
-        self.led_replicas().map(work).collect()
+        self.led_replicas().map(|led| led.due_work()).collect()
     }
 
-    /// The idempotency keys of the caller that has the most in a partition on this node.
+    /// The number of idempotency keys of the caller that has the most in a partition on this node.
     pub(crate) fn most_keys(&self, partition: u32) -> u64 {
         let replica = self.local_replica(partition);
         replica.map_or(0, |local| local.replica.with_commands(|commands| commands.counts().largest_share()))
     }
 
-    /// Partition, end offset and state hash of each replica on this node.
+    /// The state hash of each replica on this node.
     #[cfg(feature = "testing")]
-    pub(crate) fn state_hashes(&self) -> Vec<(u32, u64, u64)> {
-        let replicas = self.local_replicas();
-        replicas
-            .iter()
-            .map(|replica| replica.with_state(|state| (replica.partition, state.end(), state.hash())))
-            .collect()
+    pub(crate) fn state_hashes(&self) -> Vec<StateHash> {
+        let hashes = self.local_replicas().into_iter().map(|replica| {
+            replica.with_state(|state| StateHash { partition: replica.partition, end: state.end(), hash: state.hash() })
+        });
+        hashes.collect()
     }
 
     /// The executed commands that each replica on this node has stored.

@@ -5,23 +5,27 @@ use corduroy_proto::runtime::StoredAggregate;
 /// Maximum bytes of aggregates or events, not counting the last one.
 pub(super) const MAX_BYTES: usize = 4 << 20;
 
+/// The aggregates that fit into a response.
+pub(super) struct Fitting {
+    pub aggregates: Vec<StoredAggregate>,
+    /// The response has reached its size before it had the requested number of aggregates.
+    pub is_full: bool,
+}
+
 /// Takes up to `limit` aggregates, but stops when the response is full. Takes at least one, if there is one. The
-/// boolean tells whether it was full. The others stay in `found`.
-pub(super) fn take_fitting(
-    found: &mut impl Iterator<Item = StoredAggregate>,
-    limit: usize,
-) -> (Vec<StoredAggregate>, bool) {
-    let mut fitting = Vec::new();
+/// others stay in `found`.
+pub(super) fn take_fitting(found: &mut impl Iterator<Item = StoredAggregate>, limit: usize) -> Fitting {
+    let mut aggregates = Vec::new();
     let mut bytes = 0;
-    while fitting.len() < limit {
+    while aggregates.len() < limit {
         if bytes >= MAX_BYTES {
-            return (fitting, true);
+            return Fitting { aggregates, is_full: true };
         }
         let Some(next) = found.next() else { break };
         bytes += next.key.len() + next.state.len();
-        fitting.push(next);
+        aggregates.push(next);
     }
-    (fitting, false)
+    Fitting { aggregates, is_full: false }
 }
 
 #[cfg(test)]
@@ -33,8 +37,8 @@ mod tests {
         let of = |bytes: usize| StoredAggregate { state: vec![0; bytes].into(), ..StoredAggregate::default() };
         let taken = |sizes: &[usize], limit| {
             let mut found = sizes.iter().map(|size| of(*size));
-            let (fitting, is_full) = take_fitting(&mut found, limit);
-            (fitting.len(), is_full, found.count())
+            let Fitting { aggregates, is_full } = take_fitting(&mut found, limit);
+            (aggregates.len(), is_full, found.count())
         };
         assert_eq!(taken(&[1, 1, 1], 2), (2, false, 1));
         assert_eq!(taken(&[1, 1, 1], 4), (3, false, 0));

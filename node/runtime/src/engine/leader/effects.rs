@@ -65,8 +65,9 @@ impl Effects {
         let service = replica.service.info().name;
         self.next_due = None;
         for (queue, timers) in state.effect_queues() {
-            let function = self.context.effects.get(&(service, queue.0.as_str()));
+            let function = self.context.effects.get(&(service, queue.effect.as_str()));
             let function = function.cloned().unwrap_or_else(EffectFunction::missing);
+
             for timer in timers {
                 let running = self.running.get(queue);
                 if running.is_some_and(|running| running.len() >= function.concurrency) {
@@ -79,26 +80,32 @@ impl Effects {
                     self.next_due = self.next_due.into_iter().chain([timer.due]).min();
                     break;
                 }
+                // The timer is not committed yet.
                 if replica.with_state(|applied| applied.timer(timer.id) != Some(timer)) {
                     break;
                 }
+
                 let attempt = pb::Timer { due: now.0, ..(**timer).clone() };
                 self.spawn(service, queue.clone(), function.clone(), Arc::new(attempt));
             }
         }
     }
 
+    /// Runs an attempt in a task, which sends its result to the mailbox.
     fn spawn(&mut self, service: &'static str, queue: EffectQueue, function: EffectFunction, timer: Arc<pb::Timer>) {
-        self.running.entry(queue.clone()).or_default().insert(timer.id);
+        let is_new = self.running.entry(queue.clone()).or_default().insert(timer.id);
+        assert!(is_new, "timer {} of the effect {} has a running attempt already", timer.id, queue.effect);
+
         let mailbox = self.mailbox.clone();
         let call = AssertUnwindSafe((function.call)(timer.clone(), self.context.node.clone())).catch_unwind();
         drop(world::spawn(async move {
-            let traced = Traced::input(format_args!("{service} effect {}", queue.0), "client", &timer.trace);
+            let traced = Traced::input(format_args!("{service} effect {}", queue.effect), "client", &timer.trace);
             let call = trace::within(traced.as_ref(), call);
             let limit = function.timeout;
             let call = async {
                 if limit == Duration::MAX { Some(call.await) } else { world::timeout(limit, call).await.ok() }
             };
+
             let result = match world::select2(pin!(mailbox.closed()), pin!(call)).await {
                 Select2::First(()) => return,
                 Select2::Second(Some(Ok(result))) => result,
@@ -107,12 +114,13 @@ impl Effects {
                 }
                 Select2::Second(None) => Err(format!("no result within {limit:?}").into()),
             };
+
             if let Some(traced) = &traced {
                 traced.set_outcome(if result.is_ok() { "ok" } else { "failed" }, result.is_err());
             }
             let _entered = traced.as_ref().map(|traced| traced.span.enter());
             let result = result.map(AttemptResult::Command).unwrap_or_else(|error| {
-                tracing::warn!(service, effect = queue.0, attempt = timer.tries + 1, %error, "an attempt of an effect has failed");
+                tracing::warn!(service, effect = queue.effect, attempt = timer.tries + 1, %error, "an attempt of an effect has failed");
                 function.after_failure(&timer, error)
             });
             mailbox.send(LeaderMessage::Effect(EndedAttempt { queue, timer: timer.id, result })).ok();

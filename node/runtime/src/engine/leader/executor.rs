@@ -7,8 +7,8 @@
 use crate::{
     engine::replica::{builds::Builds, commands::Share},
     service::{
-        AnyService, AttemptResult, CommandId, DeadLetterKind, Decision, DecisionContext, EncodedInput, EventPosition,
-        Fault, Origin, Place, Refusal, Unreadable, next_occurrence, state::State,
+        AnyService, AttemptResult, CodecError, CommandId, DeadLetterKind, Decision, DecisionContext, EncodedInput,
+        EventPosition, Fault, Origin, Place, Refusal, Unreadable, next_occurrence, state::State,
     },
     telemetry::trace::{self, TraceContext, Traced},
 };
@@ -29,7 +29,10 @@ mod answers;
 mod dead_letters;
 mod routing;
 
-use self::dead_letters::{identity, shortened};
+use self::{
+    dead_letters::{identity, shortened},
+    routing::UnroutedEvent,
+};
 pub(crate) use routing::{RoutedEvent, Router};
 
 /// A batch with about this many bytes of events and answers is full.
@@ -59,9 +62,8 @@ pub(crate) struct Executor {
     /// Commands executed here that may not be applied yet.
     in_flight: HashMap<CommandId, InFlightCommand>,
     random: Box<dyn FnMut() -> u64 + Send>,
-    /// Inputs that failed after they had changed the leader state, with the error. They stay when the state is
-    /// replaced: a draft may be lost before the dead letter in it is sealed.
-    poison: VecDeque<(Cause, pb::Input, String)>,
+    /// Kept when the state is replaced: a draft may be lost before the dead letter in it is sealed.
+    poison: VecDeque<PoisonInput>,
     /// Maximum bytes of one event.
     event_limit: u64,
     /// Maximum bytes of the events and timers of one input, and of its answers: a quarter of a log entry.
@@ -78,6 +80,14 @@ struct InFlightCommand {
     share: Option<Share>,
 }
 
+/// An input that failed after it had changed the leader state.
+struct PoisonInput {
+    /// The [`identity`] of its cause.
+    cause: Cause,
+    input: pb::Input,
+    why: String,
+}
+
 /// The next command batch.
 #[derive(Default)]
 struct Draft {
@@ -86,7 +96,7 @@ struct Draft {
     events: Vec<NewRecord>,
     bytes: usize,
     copy: Option<pb::StateCopy>,
-    /// The state has its time.
+    /// Whether the leader state has been given the log time of this batch.
     is_started: bool,
     /// The id of its first new timer.
     next_timer: u64,
@@ -117,11 +127,21 @@ impl Execution<'_> {
 /// Result of executing an input.
 #[derive(Debug, PartialEq)]
 pub(crate) enum StepResult {
-    /// Its step is in the draft.
+    /// The step of the input is in the draft.
     Added,
-    /// It failed after it had changed the leader state, so that state and the draft are useless. After
+    /// The input failed after it had changed the leader state, so that state and the draft are useless. After
     /// [`Executor::replace_state`] the same input becomes a dead letter.
     Poison,
+}
+
+/// Why the leader cannot copy its state into the log.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CopyError {
+    #[error("the aggregate {key:?} does not fit into a batch: raise limits.batch")]
+    TooLarge { key: String },
+    /// This build cannot read the copy that it has made.
+    #[error(transparent)]
+    Unreadable(#[from] CodecError),
 }
 
 impl Executor {
@@ -216,6 +236,7 @@ impl Executor {
         if self.draft.steps.is_empty() {
             self.start_batch();
         }
+
         let draft = take(&mut self.draft);
         let effects = pb::Effects {
             steps: draft.steps,
@@ -226,6 +247,7 @@ impl Executor {
             next_timer: draft.next_timer,
             next_letter: draft.next_letter,
         };
+
         // A full disk takes only a batch without effects, and idempotency keys expire by it.
         let is_empty = effects.steps.is_empty() && effects.copy.is_none();
         let effects = if is_empty { Vec::new() } else { effects.encode_to_vec() }.into();
@@ -235,13 +257,14 @@ impl Executor {
     }
 
     /// Fills the empty draft with the part of a copy of the state that begins at a key. Returns the first key of the next part.
-    pub(crate) fn copy_state(&mut self, from: String) -> Result<Option<String>, String> {
+    pub(crate) fn copy_state(&mut self, from: String) -> Result<Option<String>, CopyError> {
         let copy = self.state.copy_from(from, FULL_BYTES.min(self.input_limit) as usize, self.builds.all.state_changes);
         if copy.encoded_len() as u64 > largest_input(self.input_limit) {
             let key = copy.aggregates.first().map_or("", |row| &row.key);
-            return Err(format!("the aggregate {key:?} does not fit into a batch: raise limits.batch"));
+            return Err(CopyError::TooLarge { key: key.to_owned() });
         }
-        self.service.apply_copy(&mut self.state, &copy).map_err(|why| why.to_string())?;
+
+        self.service.apply_copy(&mut self.state, &copy)?;
         Ok(self.draft.copy.insert(copy).until.clone())
     }
 
@@ -286,7 +309,7 @@ impl Executor {
         match inputs {
             Ok(inputs) => self.execute_inputs(&source, inputs),
             // Each partition keeps a dead letter: it is not known which of them a later build routes the event to.
-            Err((event, why)) => {
+            Err(UnroutedEvent { event, why }) => {
                 self.add_dead_letter(Cause::Source(source), *event, DeadLetterKind::Invalid, why, None);
                 StepResult::Added
             }
@@ -298,8 +321,8 @@ impl Executor {
         self.execute_routed(self.router()(source.clone(), record.clone()))
     }
 
-    /// Executes the commands of one event. Those for which the draft has no room are parked, and so come first in the
-    /// next one.
+    /// Executes the commands of one event. Commands for which the draft has no room are parked, and so come first in the
+    /// next draft.
     fn execute_inputs(&mut self, source: &pb::SourceCause, inputs: impl IntoIterator<Item = pb::Input>) -> StepResult {
         for input in inputs {
             let cause = Cause::Source(source.clone());
@@ -322,20 +345,17 @@ impl Executor {
             trace: timer.trace.clone(),
             ..pb::Input::default()
         };
+
         match next_occurrence(timer, self.draft.time) {
             Ok(Some(step)) => self.add(step),
             Ok(None) => {}
             Err(why) => {
-                self.add_dead_letter(
-                    Cause::Timer(timer.id),
-                    input,
-                    DeadLetterKind::Fault,
-                    format!("it does not repeat: {why}"),
-                    None,
-                );
+                let why = format!("it does not repeat: {why}");
+                self.add_dead_letter(Cause::Timer(timer.id), input, DeadLetterKind::Fault, why, None);
                 return StepResult::Added;
             }
         }
+
         self.execute_or_park(Cause::Timer(timer.id), input)
     }
 
@@ -352,10 +372,11 @@ impl Executor {
         let cause = Cause::Effect(id);
         let effect = timer.effect.clone().unwrap_or_default();
         let input = pb::Input { key: timer.key.clone(), trace: timer.trace.clone(), ..pb::Input::default() };
+
         let why = match result {
             AttemptResult::Command(command) if command.len() as u64 <= self.input_limit => {
-                // If an earlier result was poison, the next ones may be, too, without being equal to it.
-                let poison = self.poison.iter().find(|(of, ..)| *of == cause).map(|(_, input, _)| input.clone());
+                // Use an earlier result that was poison. Later results may be poison, too, without being equal to it.
+                let poison = self.poison.iter().find(|poison| poison.cause == cause).map(|poison| poison.input.clone());
                 return self.execute_or_park(cause, poison.unwrap_or(pb::Input { command, ..input }));
             }
             AttemptResult::Retry { pause, why } => {
@@ -370,12 +391,14 @@ impl Executor {
             }
             AttemptResult::DeadLetter(why) => why,
         };
+
         let why = format!("effect {} has failed: {why}", effect.name);
         let input = pb::Input { command: timer.command.clone(), tries: timer.tries, effect: Some(effect), ..input };
         self.add_dead_letter(cause, input, DeadLetterKind::Undeliverable, why, None);
         StepResult::Added
     }
 
+    /// Adds a step that has no events, and answers the caller if there is one.
     fn answer_only(&mut self, cause: Cause, command_id: Option<CommandId>, outcome: Result<(), Refusal>) -> StepResult {
         self.add(pb::Step { cause: Some(cause), answers: plain_answer(command_id, outcome), ..pb::Step::default() });
         StepResult::Added
@@ -414,8 +437,8 @@ impl Executor {
         let Execution { cause, input, .. } = &execution;
 
         // An event may be routed to several commands, of which only one is poison.
-        let poison = self.poison.iter().find(|(of, poison, _)| poison == *input && *of == identity(cause));
-        if let Some(why) = poison.map(|(.., why)| why.clone()) {
+        let poison = self.poison.iter().find(|poison| poison.input == **input && poison.cause == identity(cause));
+        if let Some(why) = poison.map(|poison| poison.why.clone()) {
             return self.give_up(execution, DeadLetterKind::Fault, why);
         }
 
@@ -433,9 +456,8 @@ impl Executor {
             Err(Unreadable(why)) => return self.give_up(execution, DeadLetterKind::Invalid, why),
         };
 
-        if let Some(Fault { kind, why }) =
-            decision.unstorable.take().map(|why| Fault::new(why.to_string())).or(decision.outcome.fault.take())
-        {
+        let unstorable = decision.unstorable.take().map(|why| Fault::new(why.to_string()));
+        if let Some(Fault { kind, why }) = unstorable.or(decision.outcome.fault.take()) {
             return self.give_up(execution, kind, why);
         }
         match decision.outcome.retry {
@@ -478,11 +500,8 @@ impl Executor {
             return self.give_up(execution, DeadLetterKind::Exhausted, why);
         }
         if execution.input.tries + 1 >= MAX_ATTEMPTS {
-            return self.give_up(
-                execution,
-                DeadLetterKind::Exhausted,
-                format!("not possible in {MAX_ATTEMPTS} attempts"),
-            );
+            let why = format!("not possible in {MAX_ATTEMPTS} attempts");
+            return self.give_up(execution, DeadLetterKind::Exhausted, why);
         }
 
         let timer = retry_timer(execution.input, self.draft.time, after);
@@ -521,12 +540,14 @@ impl Executor {
         }
 
         // Apply the events first, because answers may be computed from the new state. A failure leaves some of them in it.
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| events.apply_to(&mut self.state))) {
+            let why = format!("cannot apply an event: {}", panic_message(&*panic));
+            return self.mark_as_poison(&execution.cause, execution.input, why);
+        }
         let event_format = outcome.event_format;
-        let applied = catch_unwind(AssertUnwindSafe(|| events.apply_to(&mut self.state)));
-        let applied = applied.map_err(|panic| format!("cannot apply an event: {}", panic_message(&*panic)));
-        step.answers = match applied.and_then(|()| self.encode_answers(&execution, outcome, refusal)) {
+        step.answers = match self.encode_answers(&execution, outcome, refusal) {
             Ok(answers) => answers,
-            Err(why) => return self.mark_as_poison(&execution.cause, execution.input, why),
+            Err(why) => return self.mark_as_poison(&execution.cause, execution.input, why.to_string()),
         };
 
         self.state.event_format = self.state.event_format.max(event_format);
@@ -537,7 +558,7 @@ impl Executor {
         StepResult::Added
     }
 
-    /// Ends an input whose decision does not fit into a batch. It has an event of `largest` bytes, and `total` with the rest.
+    /// Ends an input whose decision does not fit into a batch. `largest` is the size of its largest event, `total` that of the step.
     fn refuse_as_too_large(&mut self, execution: Execution<'_>, largest: u64, total: u64) -> StepResult {
         let why = format!(
             "{total} bytes of events and timers, {largest} in one event: the limits are {} and {}",
@@ -559,6 +580,7 @@ impl Executor {
         if let Some(input) = &mut step.parks {
             input.parked_by = Some(pb::StepRef { time: self.draft.time.0, number: self.draft.steps.len() as u32 });
         }
+
         self.state.apply_step(&step);
         self.draft.bytes += step.encoded_len() + STEP_BYTES;
         self.draft.steps.push(step);
@@ -578,7 +600,7 @@ fn plain_answer(command_id: Option<CommandId>, outcome: Result<(), Refusal>) -> 
     Vec::from_iter(command_id.map(|id| pb::Answer { id: id.to_bytes(), outcome: Some(outcome), positions: Vec::new() }))
 }
 
-/// Bytes of the largest input that can be parked or become a dead letter. `quarter`: of a log entry.
+/// Bytes of the largest input that can be parked or become a dead letter. `quarter` is a quarter of the maximum size of a log entry.
 fn largest_input(quarter: u64) -> u64 {
     3 * quarter
 }

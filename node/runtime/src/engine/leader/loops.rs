@@ -41,23 +41,42 @@ pub struct LoopStatus {
 #[derive(Clone, Default)]
 pub struct LoopMonitor {
     loops: Arc<Mutex<BTreeMap<String, LoopState>>>,
-    /// Reports of missed events that are no alerts yet: the service, and the text.
+    /// Reports of missed events that have not become alerts yet: the service, and the text.
     missed: Arc<Mutex<Vec<(&'static str, String)>>>,
 }
 
 /// Status of one loop.
 struct LoopState {
-    /// Its last report. `None` unless it runs.
+    /// The last report of the loop. `None` unless the loop runs.
     reporter: Option<Arc<Mutex<LastReport>>>,
     failures: u64,
     last_panic: String,
-    /// It panicked and has not been restarted yet.
+    /// The loop panicked and has not been restarted yet.
     is_down: bool,
+}
+
+impl LoopState {
+    fn status(&self, name: &str) -> LoopStatus {
+        let (ok, detail) = match &self.reporter {
+            Some(last) => {
+                let last = last.lock().expect("the lock is not poisoned");
+                let silence = if last.may_idle { Duration::ZERO } else { last.at.elapsed() };
+                match silence >= STALL_TIMEOUT {
+                    true => (Some(false), format!("no progress for {silence:.0?}")),
+                    false => (Some(last.ok), last.detail.clone()),
+                }
+            }
+            None if self.is_down => (Some(false), format!("panicked and will be restarted: {}", self.last_panic)),
+            None => (None, "not running on this node".into()),
+        };
+
+        LoopStatus { name: name.to_owned(), ok, detail, failures: self.failures, last_panic: self.last_panic.clone() }
+    }
 }
 
 struct LastReport {
     at: Instant,
-    /// It reports only when it has work, so silence is no problem.
+    /// The loop reports only when it has work, so silence is no problem.
     may_idle: bool,
     ok: bool,
     detail: String,
@@ -80,11 +99,14 @@ impl LoopMonitor {
     pub fn register(&self, name: String, may_idle: bool) -> LoopReporter {
         let now = Instant::now();
         let last = Arc::new(Mutex::new(LastReport { at: now, may_idle, ok: true, detail: "starting".into() }));
+
         let mut all = self.all();
         let new = LoopState { reporter: None, failures: 0, last_panic: String::new(), is_down: false };
         let state = all.entry(name.clone()).or_insert(new);
-        (state.reporter, state.is_down) = (Some(last.clone()), false);
+        state.reporter = Some(last.clone());
+        state.is_down = false;
         drop(all);
+
         LoopReporter { loops: self.clone(), name, last }
     }
 
@@ -122,29 +144,7 @@ impl LoopMonitor {
 
     /// Status of all loops, sorted by name.
     pub fn status(&self) -> Vec<LoopStatus> {
-        let all = self.all();
-        let status = |(name, state): (&String, &LoopState)| {
-            let (ok, detail) = match &state.reporter {
-                Some(last) => {
-                    let last = last.lock().expect("the lock is not poisoned");
-                    let silence = if last.may_idle { Duration::ZERO } else { last.at.elapsed() };
-                    match silence >= STALL_TIMEOUT {
-                        true => (Some(false), format!("no progress for {silence:.0?}")),
-                        false => (Some(last.ok), last.detail.clone()),
-                    }
-                }
-                None if state.is_down => (Some(false), format!("panicked and will be restarted: {}", state.last_panic)),
-                None => (None, "not running on this node".into()),
-            };
-            LoopStatus {
-                name: name.clone(),
-                ok,
-                detail,
-                failures: state.failures,
-                last_panic: state.last_panic.clone(),
-            }
-        };
-        all.iter().map(status).collect()
+        self.all().iter().map(|(name, state)| state.status(name)).collect()
     }
 }
 
@@ -157,7 +157,9 @@ impl LoopReporter {
     /// Reports progress and a new status.
     pub fn report(&self, ok: bool, detail: String) {
         let mut last = self.last.lock().expect("the lock is not poisoned");
-        (last.at, last.ok, last.detail) = (Instant::now(), ok, detail);
+        last.at = Instant::now();
+        last.ok = ok;
+        last.detail = detail;
     }
 }
 

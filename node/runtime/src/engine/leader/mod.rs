@@ -60,7 +60,7 @@ const MAX_IN_FLIGHT: usize = 2;
 pub(crate) const MAX_WAITING_COMMANDS: usize = 4096;
 /// How often an idle leader checks that it still leads, and looks for new topics.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The same while callers wait, because another leader may have to answer them.
+/// The same interval while callers wait. It is shorter, because another leader may have to answer them.
 const CHECK_INTERVAL_WITH_CALLERS: Duration = Duration::from_millis(50);
 /// An idle partition forgets expired idempotency keys this much later, so it needs at most one batch in this time.
 const EXPIRY_DELAY: Duration = Duration::from_secs(60);
@@ -92,7 +92,13 @@ pub(crate) struct LeaderContext {
 
 /// The log time of a term. It survives a restart of the leader loop in the same term, because log time must follow the
 /// monotonic clock there, and not a wall clock that may have jumped.
-type TermClock = Arc<tokio::sync::Mutex<Option<(Term, LeaderClock)>>>;
+struct TermClock {
+    term: Term,
+    time: LeaderClock,
+}
+
+/// The clock of the last term in which this node has led the partition.
+type SharedClock = Arc<tokio::sync::Mutex<Option<TermClock>>>;
 
 /// Why the leader loop stops executing in this term.
 struct TermEnd(String);
@@ -100,7 +106,7 @@ struct TermEnd(String);
 /// Leads a partition until it is closed on this node. If the loop panics, restarts it after a pause.
 pub(crate) async fn run_leader(context: Arc<LeaderContext>, replica: Arc<Replica<LeaderMessage>>) {
     let mut backoff = Backoff::new(context.config.backoff, STALL_TIMEOUT);
-    let clock = TermClock::default();
+    let clock = SharedClock::default();
     loop {
         let leading = world::spawn(lead(context.clone(), replica.clone(), clock.clone()));
         let Err(ended) = leading.await else { return };
@@ -121,7 +127,7 @@ fn loop_name(replica: &Replica<LeaderMessage>) -> String {
 }
 
 /// Leads a partition in every term in which this node is the leader, until the partition is closed on this node.
-async fn lead(context: Arc<LeaderContext>, replica: Arc<Replica<LeaderMessage>>, clock: TermClock) {
+async fn lead(context: Arc<LeaderContext>, replica: Arc<Replica<LeaderMessage>>, clock: SharedClock) {
     let log = &context.log;
     let mut clock = clock.lock().await;
     let rng = log.env().rng.clone();
@@ -169,7 +175,7 @@ async fn lead_term(
     partition: &Partition,
     term: Term,
     executor: &mut Executor,
-    clock: &mut Option<(Term, LeaderClock)>,
+    clock: &mut Option<TermClock>,
 ) -> TermEnd {
     let LeaderContext { log, loops, config, .. } = &**context;
 
@@ -183,10 +189,10 @@ async fn lead_term(
 
     let now = Instant::now();
     let time = match clock.take() {
-        Some((of, time)) if of == term => time,
+        Some(last) if last.term == term => last.time,
         _ => LeaderClock::new(log, executor.state().time(), context.time_floor.clone()),
     };
-    let time = &mut clock.insert((term, time)).1;
+    let time = &mut clock.insert(TermClock { term, time }).time;
 
     let name = partition.name();
     let timers = loops.register(format!("{name} timers"), false);
@@ -224,7 +230,7 @@ async fn lead_term(
     reason
 }
 
-/// What has become of a written batch.
+/// The outcome of a written batch.
 struct BatchResult {
     /// Its first offset according to the leader state.
     expected_base: u64,
@@ -248,10 +254,11 @@ type InFlight = VecDeque<MaybeDone<BoxFuture<'static, BatchResult>>>;
 /// Waits for the result of the oldest batch; forever if there is none.
 async fn next_result(in_flight: &mut InFlight) -> BatchResult {
     poll_fn(|cx| {
-        // Poll the later ones, too: their time limits run at the same time.
+        // Poll the later batches, too: their time limits run at the same time.
         for batch in in_flight.iter_mut() {
             let _ = batch.poll_unpin(cx);
         }
+
         match in_flight.front_mut().and_then(|oldest| Pin::new(oldest).take_output()) {
             Some(result) => {
                 in_flight.pop_front();
@@ -268,7 +275,7 @@ enum CopyProgress {
     Idle,
     /// The next part begins at this key.
     Due(String),
-    /// As `Due`, but the inputs have a round first.
+    /// As `Due`, but the waiting inputs are executed for one round first.
     Yielding(String),
     Failed(String),
 }
@@ -295,7 +302,7 @@ struct Leader<'a> {
     appends_refused: Option<LogError>,
     /// Why commands are refused although the log would take them: too few nodes run the service.
     shortage: Option<String>,
-    /// Events and timers wait, too, unless reading the events frees the disks.
+    /// Events and timers are not executed, because appends are refused. Not set while reading the events frees the disks.
     is_paused: bool,
     /// The cluster was restored, and is not resumed yet. The leader reads no source, and writes nothing. No command reaches it.
     is_held: bool,
@@ -347,7 +354,7 @@ impl Leader<'_> {
         }
     }
 
-    /// Takes no more commands, and refuses those that were not written. The callers of the others wait until the outcomes of
+    /// Takes no more commands, and refuses those that were not written. The callers of written commands wait until the outcomes of
     /// all batches in flight are known.
     async fn stop(
         mut self,
@@ -402,23 +409,40 @@ impl Leader<'_> {
             event_format: Some(executor.builds.all.event_format()),
         };
 
+        self.follow_sources(&topics, executor);
+        self.schedule_copy(executor);
+        self.report_status(executor);
+    }
+
+    /// Starts a reader for each partition of a source that has none.
+    fn follow_sources(&mut self, topics: &[Topic], executor: &Executor) {
+        let service = self.replica.service.info();
         let router = executor.router();
         let sources = || topics.iter().filter(|topic| service.topics.contains(&topic.name));
         self.holds_retention = sources().any(|topic| topic.retention != Retention::ALL);
+
         for topic in sources() {
             for number in 0..topic.partitions.len() as u32 {
                 self.sources.follow(&topic.name, PartitionId::new(topic.id, number), &router);
             }
         }
+    }
 
+    /// Begins to copy the state into the log, if a migration requires that and all replicas can use the copy.
+    fn schedule_copy(&mut self, executor: &Executor) {
         let Builds { own, all } = &executor.builds;
         // The state of a canary may be wrong, and older versions could not use the copy.
         let may_copy = all.has_only(own.state_version) && all.builds.first() == Some(own);
         let needs_copy = executor.state().needs_copy(all.state_changes, self.partition.info().start > 0);
+
         if matches!(self.copy, CopyProgress::Idle) && may_copy && needs_copy {
             tracing::info!(partition = %self.partition.name(), "copying the migrated state to the other replicas");
             self.copy = CopyProgress::Due(String::new());
         }
+    }
+
+    /// Reports the status of this loop, and whether its timers are late.
+    fn report_status(&mut self, executor: &Executor) {
         let detail = match &self.copy {
             CopyProgress::Failed(why) => format!("its replicas may differ since a migration: {why}"),
             _ => format!("in term {}", self.writer.term()),
@@ -462,16 +486,16 @@ impl Leader<'_> {
         let is_behind = !self.sources.is_empty() || self.sources.cursors_due_in().is_some();
         let catches_up = self.writer.use_headroom(is_full && self.holds_retention && is_behind);
 
-        let is_old = self.replica.with_state(|state| state.table() != executor.state().table())
+        let needs_refresh = self.replica.with_state(|state| state.table() != executor.state().table())
             || self.writer.next() - self.refreshed_at >= REFRESH_EVERY;
-        let must_wait = !self.may_write() || is_old && !self.in_flight.is_empty();
+        let must_wait = !self.may_write() || needs_refresh && !self.in_flight.is_empty();
         // While appends are refused, commands are refused without delay.
         if must_wait && self.appends_refused.is_none() {
             return Ok(false);
         }
 
         self.is_paused = self.appends_refused.is_some() && (must_wait || !catches_up);
-        if is_old && !self.is_paused {
+        if needs_refresh && !self.is_paused {
             self.refresh_state(executor)?;
         }
         let now = self.time.now(self.log);
@@ -492,20 +516,21 @@ impl Leader<'_> {
             self.effects.start(executor.state(), self.replica, now);
         }
 
-        let late = self.sources.cursors_due_in().is_some_and(|left| left.is_zero());
+        let are_cursors_due = self.sources.cursors_due_in().is_some_and(|left| left.is_zero());
         let is_due = match self.is_paused {
-            false => !executor.is_empty() || late || self.needs_empty_batch(now),
+            false => !executor.is_empty() || are_cursors_due || self.needs_empty_batch(now),
             // Keys must expire on a full disk, too: their answers may be what fills it.
             true => is_full && self.may_write() && self.needs_empty_batch(now),
         };
         if !is_due {
             return Ok(self.appends_refused.is_none() && matches!(self.copy, CopyProgress::Due(_)));
         }
+
         self.propose(executor).await?;
         Ok(!self.sources.is_empty() || !self.effects.ended.is_empty() || !self.commands.is_empty())
     }
 
-    /// Fills the draft with the next part of a copy, if it has its turn.
+    /// Fills the draft with the next part of a copy of the state, if one is due. Returns whether it did.
     fn copy_state(&mut self, executor: &mut Executor) -> bool {
         match &mut self.copy {
             CopyProgress::Due(from) if executor.is_empty() => match executor.copy_state(std::mem::take(from)) {
@@ -513,7 +538,8 @@ impl Leader<'_> {
                     self.copy = next.map_or(CopyProgress::Idle, CopyProgress::Yielding);
                     return true;
                 }
-                Err(why) => {
+                Err(error) => {
+                    let why = error.to_string();
                     tracing::error!(partition = %self.partition.name(), why, "cannot copy the migrated state, so replicas may differ");
                     self.copy = CopyProgress::Failed(why);
                 }
@@ -537,15 +563,22 @@ impl Leader<'_> {
 
     /// Replaces the leader state by the applied state. Nothing may be in flight.
     fn refresh_state(&mut self, executor: &mut Executor) -> Result<(), TermEnd> {
+        assert!(
+            self.in_flight.is_empty(),
+            "the leader state is replaced with {} batches in flight",
+            self.in_flight.len()
+        );
         let state = self.replica.state();
         if state.hash() != executor.state().hash() {
             return Err(TermEnd("the leader state differs from the applied state".into()));
         }
+
         executor.replace_state(state);
         self.refreshed_at = self.writer.next();
         Ok(())
     }
 
+    /// Executes the waiting inputs until the draft is full. Commands come last.
     fn fill(&mut self, executor: &mut Executor, now: Timestamp) -> StepResult {
         if !self.is_paused && self.fill_from_log(executor, now) == StepResult::Poison {
             return StepResult::Poison;
@@ -597,6 +630,7 @@ impl Leader<'_> {
         StepResult::Added
     }
 
+    /// Executes a command, unless it is refused, or was executed before.
     fn execute_command(
         &mut self,
         executor: &mut Executor,
@@ -671,7 +705,10 @@ impl Leader<'_> {
         })
     }
 
+    /// Seals the draft and writes it as the next batch.
     async fn propose(&mut self, executor: &mut Executor) -> Result<(), TermEnd> {
+        assert!(self.in_flight.len() < MAX_IN_FLIGHT, "{} batches are in flight already", self.in_flight.len());
+
         let (batch, commands) = match self.is_paused {
             false => executor.seal(self.sources.take_ranges()),
             true => executor.seal(BTreeMap::new()),
@@ -688,6 +725,7 @@ impl Leader<'_> {
             Err(error) => {
                 // Nothing was written, so the commands have had no effect.
                 self.replica.refuse(&commands, &refusal(&error));
+
                 // Another attempt would decide the same batch. The panic is reported, and slows the attempts down.
                 let is_too_large = matches!(error, LogError::BatchTooLarge { .. } | LogError::RecordTooLarge { .. });
                 assert!(!is_too_large, "the effects of an input do not fit into the log: {error}");
@@ -696,6 +734,7 @@ impl Leader<'_> {
         }
     }
 
+    /// Handles the outcome of the oldest batch in flight. Any outcome but the expected one ends the term for this leader.
     fn handle_result(&mut self, executor: &mut Executor, result: BatchResult) -> Result<(), TermEnd> {
         let BatchResult { expected_base, commands, outcome } = result;
         if let Some(answer) = failure_answer(&outcome) {
@@ -753,7 +792,7 @@ fn refusal(error: &LogError) -> Outcome {
     }
 }
 
-/// The answer to the commands of a batch that was not accepted. `None`: it was, and applying it answers them.
+/// The answer to the commands of a batch that was not accepted. `None`: the batch was accepted, and applying it answers them.
 fn failure_answer(outcome: &Result<WriteOutcome, LogError>) -> Option<Outcome> {
     match outcome {
         Ok(WriteOutcome::Accepted { .. }) => None,

@@ -6,7 +6,8 @@ use super::{
     loops::{LoopMonitor, LoopReporter},
 };
 use corduroy_log::{
-    Log, LogError, PartitionId, PlacedBatch, Record,
+    Log, LogError, PartitionId, PlacedBatch, Record, Subscription,
+    batch::BatchError,
     world::{self, Instant, TaskHandle},
 };
 use corduroy_proto::runtime as pb;
@@ -37,7 +38,7 @@ const BACKOFF_DOUBLINGS: u32 = 8;
 /// A read of a source.
 pub(crate) struct SourceEvents {
     source: PartitionId,
-    /// Those that are not executed yet. Their effects may need several command batches.
+    /// The events that are not executed yet. Their effects may need several command batches.
     events: VecDeque<RoutedEvent>,
     /// The offset after the last record that was read.
     end: u64,
@@ -88,6 +89,7 @@ impl Sources {
             Some(Some(Err(error))) => loops.record_panic(name.clone(), error.to_string()),
             Some(Some(Ok(()))) | None => {}
         }
+
         let from = self.read.get(&source).copied().unwrap_or_default();
         let reporter = loops.register(name, true);
         let reading = read_source(self.context.clone(), topic.into(), source, from, router.clone(), reporter);
@@ -108,12 +110,14 @@ impl Sources {
     pub(crate) fn fill(&mut self, executor: &mut Executor) -> StepResult {
         while !executor.is_full() {
             let Some(read) = self.events.front_mut() else { break };
-            let (source, end) = (read.source, read.end);
+            let source = read.source;
+            let end = read.end;
             let Some(event) = read.events.pop_front() else {
                 self.events.pop_front();
                 self.advance(source, end);
                 continue;
             };
+
             let offset = event.source.offset;
             // A reader that was started again repeats the events that were waiting.
             let is_new = self.read.get(&source).is_none_or(|next| offset >= *next);
@@ -159,7 +163,7 @@ struct Collector {
     partition: u32,
     router: Router,
     batches: VecDeque<PlacedBatch>,
-    /// The rest of the batch before these.
+    /// The remaining records of the batch before `batches`.
     records: VecDeque<Record>,
     /// Offset of the next record to route.
     next: u64,
@@ -170,8 +174,18 @@ struct Collector {
 struct Collected {
     events: VecDeque<RoutedEvent>,
     bytes: usize,
-    /// It is full, or has an event that cannot wait.
+    /// The read is full, or has an event that cannot wait.
     is_due: bool,
+}
+
+/// A batch that this build cannot decode. Its keys are unknown, so it cannot become dead letters, and it must not be skipped.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot decode the batch of {topic}/{partition} at offset {offset}: {why}")]
+struct UndecodableBatch {
+    topic: Arc<str>,
+    partition: u32,
+    offset: u64,
+    why: BatchError,
 }
 
 impl Collector {
@@ -184,16 +198,14 @@ impl Collector {
     }
 
     /// Routes records until none is left or the read is full.
-    ///
-    /// # Errors
-    /// This build cannot decode the next batch. Its keys are unknown, so it cannot become dead letters, and it must not be skipped.
-    fn route(&mut self, read: &mut Collected) -> Result<(), String> {
+    fn route(&mut self, read: &mut Collected) -> Result<(), UndecodableBatch> {
         let Collector { topic, partition, router, batches, records, next } = self;
         while read.bytes < MAX_COLLECTED_BYTES {
             if let Some(record) = records.pop_front() {
-                let (offset, time) = (record.offset, record.time.0);
-                let event =
-                    router(pb::SourceCause { topic: topic.to_string(), partition: *partition, offset, time }, record);
+                let offset = record.offset;
+                let source =
+                    pb::SourceCause { topic: topic.to_string(), partition: *partition, offset, time: record.time.0 };
+                let event = router(source, record);
                 *next = offset + 1;
                 if event.bytes > 0 {
                     read.bytes += event.bytes;
@@ -201,9 +213,8 @@ impl Collector {
                     read.events.push_back(event);
                 }
             } else if let Some(placed) = batches.front() {
-                let undecodable = |error| {
-                    format!("cannot decode the batch of {topic}/{partition} at offset {}: {error}", placed.base)
-                };
+                let undecodable =
+                    |why| UndecodableBatch { topic: topic.clone(), partition: *partition, offset: placed.base, why };
                 *records = placed.records(*next).map_err(undecodable)?.into();
                 read.bytes += placed.batch.bytes().len();
                 batches.pop_front();
@@ -211,8 +222,25 @@ impl Collector {
                 return Ok(());
             }
         }
+
         read.is_due = true;
         Ok(())
+    }
+}
+
+/// Routes records into a read until it is due, or the subscription fails.
+async fn collect(
+    collector: &mut Collector,
+    subscription: &mut Subscription,
+    read: &mut Collected,
+) -> Result<(), UndecodableBatch> {
+    loop {
+        collector.route(read)?;
+        if read.is_due {
+            return Ok(());
+        }
+        let Ok(more) = subscription.next_batches().await else { return Ok(()) };
+        collector.batches.extend(more);
     }
 }
 
@@ -231,7 +259,8 @@ async fn read_source(
     let Ok(subscription) = log.subscribe(&topic, source.partition(), from) else { return };
     let mut subscription = subscription.with_retry_pauses(backoff, backoff * 2_u32.pow(BACKOFF_DOUBLINGS));
     let mut collector = Collector::new(topic.clone(), source.partition(), router, from);
-    // Returns why it can never go on, if that is so.
+
+    // Ends with a reason if this source can never be read any further.
     let reading = async {
         loop {
             let at = collector.next;
@@ -246,18 +275,9 @@ async fn read_source(
                     batches => collector.batches.extend(batches.ok()?),
                 }
             }
+
             let mut read = Collected::default();
-            let collecting = async {
-                loop {
-                    collector.route(&mut read)?;
-                    if read.is_due {
-                        return Ok::<_, String>(());
-                    }
-                    let Ok(more) = subscription.next_batches().await else { return Ok(()) };
-                    collector.batches.extend(more);
-                }
-            };
-            let collected = world::timeout(COLLECT_TIME, collecting).await;
+            let collected = world::timeout(COLLECT_TIME, collect(&mut collector, &mut subscription, &mut read)).await;
             let end = if collector.is_empty() { subscription.next_offset() } else { collector.next };
             mailbox.send(LeaderMessage::Events(SourceEvents { source, events: read.events, end, _permit })).ok()?;
             if let Ok(Err(why)) = collected {
@@ -265,6 +285,7 @@ async fn read_source(
             }
         }
     };
+
     let ended = world::select2(pin!(mailbox.closed()), pin!(reading)).await;
     if let Select2::Second(Some(why)) = ended {
         let why = format!("{name} cannot listen to {topic}, because {why}");
@@ -325,7 +346,7 @@ mod tests {
         collector
             .batches
             .push_back(PlacedBatch { base: 1, batch: Batch::verify(longer, actual).expect("a valid header") });
-        let why = collector.route(&mut Collected::default()).expect_err("the second batch");
+        let why = collector.route(&mut Collected::default()).expect_err("the second batch").to_string();
         assert!(why.starts_with("cannot decode the batch of order/2 at offset 1"), "{why}");
         assert_eq!((collector.next, collector.is_empty()), (1, false));
     }

@@ -49,6 +49,7 @@ impl LeaderClock {
             self.advanced_at = now;
             self.time.advance(passed, log.time().estimate);
         }
+
         if let Some(floor) = &self.floor {
             self.time.0 = self.time.0.max(floor().0);
         }

@@ -46,6 +46,15 @@ pub(crate) enum Conflict {
     Objection(pb::Objection),
 }
 
+/// A partition has used an event format that this build cannot read.
+#[derive(Debug, thiserror::Error)]
+#[error("{service} has used event format {used}, and this build knows only those up to {known}: run a newer build")]
+pub(super) struct UnknownFormat {
+    service: String,
+    used: u32,
+    known: u32,
+}
+
 impl Builds {
     pub(crate) fn of(service: &ServiceInfo) -> Self {
         Builds { own: build_of(service), all: Deployment::default() }
@@ -65,12 +74,10 @@ impl Builds {
         }
     }
 
-    pub(super) fn check_format(&self, writer: pb::Writer) -> Result<(), String> {
+    pub(super) fn check_format(&self, writer: pb::Writer) -> Result<(), UnknownFormat> {
         let ServiceBuild { service, event_format: known, .. } = &self.own;
         match writer.event_format {
-            used if used > *known => Err(format!(
-                "{service} has used event format {used}, and this build knows only those up to {known}: run a newer build"
-            )),
+            used if used > *known => Err(UnknownFormat { service: service.clone(), used, known: *known }),
             _ => Ok(()),
         }
     }
@@ -94,7 +101,8 @@ impl Builds {
         )
     }
 
-    /// Whether the log gives a better state than a checkpoint of this writer. One with an unknown format must be found, to halt.
+    /// Whether to replay the log instead of using a checkpoint of this writer. A checkpoint with an unknown format is not skipped,
+    /// because it has to halt the node.
     pub(super) fn prefers_replay(&self, writer: pb::Writer) -> bool {
         let is_unproven = writer.is_canary && writer.build != self.own.id;
         self.check_format(writer).is_ok() && (writer.state_version != self.own.state_version || is_unproven)
@@ -110,7 +118,7 @@ impl Builds {
         let ServiceBuild { service, state_version: own, .. } = &self.own;
         let writer = stored.writer.ok_or_else(|| "it does not name its writer".to_owned())?;
         let version = writer.state_version;
-        self.check_format(writer).map_err(ContentError::Incompatible)?;
+        self.check_format(writer).map_err(|error| ContentError::Incompatible(error.to_string()))?;
 
         if version > *own {
             return Err(ContentError::Incompatible(format!(

@@ -24,7 +24,7 @@ use crate::{
     service::{CommandId, state::aggregates::OtherRows},
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
-use corduroy_log::{Table, Term, Timestamp};
+use corduroy_log::{ContentError, Table, Term, Timestamp};
 use corduroy_proto::runtime as pb;
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -64,7 +64,7 @@ pub(crate) struct CommandHistory {
     unanswered_by_expiry: OrdSet<(u64, CommandId)>,
     /// Commands with keys of clients, once they are answered.
     rows: KeyRows,
-    /// Of all keys of clients.
+    /// Counts all keys of clients, answered or not.
     counts: KeyCounts,
     /// Term and log time of the last batch.
     term: Term,
@@ -134,7 +134,7 @@ impl CommandHistory {
         let past = PastCommand { fingerprint: cause.fingerprint, expires, answered: 0 };
 
         match (self.generated.get_mut(&id), Share::of(cause)) {
-            // It keeps its place in the queue, so those behind it may be forgotten later than they expire.
+            // The key keeps its place in the queue, so the commands behind it may be forgotten later than they expire.
             (Some(earlier), _) => *earlier = past,
             (None, None) => self.generated.push(id, past),
             (None, Some(share)) => {
@@ -172,6 +172,7 @@ impl CommandHistory {
         let of_client = self.unanswered_by_expiry.get_min().map(|(expires, _)| (*expires, keep.key_lifetime(true)));
         let generated = self.generated.copy();
         let skipped = self.skipped;
+
         move || {
             let unanswered = generated.iter().find(|(_, past)| past.answered == 0);
             let oldest =
@@ -223,6 +224,7 @@ impl CommandHistory {
             skipped: self.skipped,
             ..pb::CommandHistory::default()
         };
+
         move || pb::CommandHistory {
             generated: encode(&mut generated.iter().copied()),
             unanswered: encode(&mut unanswered.into_iter()),
@@ -232,10 +234,15 @@ impl CommandHistory {
     }
 
     /// Restores the commands of a checkpoint with this table, whose last batch had this log time.
-    pub(crate) fn decode(stored: &pb::CommandHistory, table: Option<Table>, time: Timestamp) -> Result<Self, String> {
+    pub(crate) fn decode(
+        stored: &pb::CommandHistory,
+        table: Option<Table>,
+        time: Timestamp,
+    ) -> Result<Self, ContentError> {
         if stored.skipped > time.0 {
-            return Err("the commands have skipped more time than has passed".into());
+            return Err(ContentError::Invalid("the commands have skipped more time than has passed".into()));
         }
+
         let mut commands = CommandHistory {
             rows: KeyRows::of_table(table),
             counts: KeyCounts::decode(&stored.slices),
@@ -247,7 +254,7 @@ impl CommandHistory {
 
         for (id, past) in decode(&stored.generated)? {
             if commands.generated.get(&id).is_some() {
-                return Err("two commands have the same key".into());
+                return Err(ContentError::Invalid("two commands have the same key".into()));
             }
             commands.generated.push(id, past);
         }
@@ -266,10 +273,12 @@ fn encode(commands: &mut dyn Iterator<Item = (CommandId, PastCommand)>) -> Bytes
     bytes.into()
 }
 
-fn decode(bytes: &[u8]) -> Result<impl Iterator<Item = (CommandId, PastCommand)>, String> {
+fn decode(bytes: &[u8]) -> Result<impl Iterator<Item = (CommandId, PastCommand)>, ContentError> {
     let (commands, []) = bytes.as_chunks::<COMMAND_BYTES>() else {
-        return Err(format!("a list of commands has {} bytes, which is no multiple of {COMMAND_BYTES}", bytes.len()));
+        let why = format!("a list of commands has {} bytes, which is no multiple of {COMMAND_BYTES}", bytes.len());
+        return Err(ContentError::Invalid(why));
     };
+
     Ok(commands.iter().map(|command| {
         let mut rest = &command[..];
         let id = CommandId(rest.get_u128().to_be_bytes());

@@ -23,7 +23,7 @@ impl<M> Replica<M> {
     }
 }
 
-/// Its methods use a copy of the state: reading the tables takes time, and a panic of the service must affect only its view.
+/// These methods use a copy of the state: reading the tables takes time, and a panic of the service must affect only its view.
 impl<M: Send> IndexedState for Replica<M> {
     fn version(&self) -> u32 {
         // Another state version may have other entries, too.

@@ -55,11 +55,11 @@ struct Inner<M> {
 
 /// What a replica knows of a command that has arrived.
 pub(crate) enum CommandStatus {
-    /// It is new and has to be executed. Its caller waits.
+    /// The command is new and has to be executed. Its caller waits.
     New,
-    /// It is being executed. Its caller waits.
+    /// The command is being executed. Its caller waits.
     Running,
-    /// It has its answer, in the entry with this index.
+    /// The command has its answer, in the entry with this index.
     Answered(u64, Waiter),
     /// Its idempotency key belongs to a command with other content.
     Mismatch(Waiter),
@@ -119,9 +119,12 @@ impl<M> Replica<M> {
     pub(crate) fn close_mailbox_except(&self, is_kept: impl Fn(&CommandId) -> bool) {
         let mut inner = self.lock();
         inner.mailbox = None;
+
         let waiting = std::mem::take(&mut inner.waiting).into_iter();
         let (kept, others): (BTreeMap<_, _>, BTreeMap<_, _>) = waiting.partition(|(command, _)| is_kept(command));
         inner.waiting = kept;
+
+        // Dropping a waiter wakes its caller, so release the lock first.
         drop(inner);
         drop(others);
     }
@@ -156,7 +159,7 @@ impl<M> Replica<M> {
     }
 
     /// Looks up a command among the applied ones, and among those in flight: `in_flight` is the fingerprint it has
-    /// there. If it is new or running, its caller joins those that wait.
+    /// there. If the command is new or running, its caller is added to the waiting callers.
     pub(crate) fn check_command(
         &self,
         id: CommandId,
@@ -173,6 +176,7 @@ impl<M> Replica<M> {
         if let Some(known) = known.filter(|known| known.answered > 0) {
             return CommandStatus::Answered(known.answered, waiter);
         }
+
         inner.waiting.entry(id).or_default().push(waiter);
         if known.is_some() || in_flight.is_some() { CommandStatus::Running } else { CommandStatus::New }
     }
@@ -193,7 +197,7 @@ pub(crate) struct ReplicaMachine<M> {
     /// Dropped together with this machine.
     _guard: Box<dyn Send>,
     on_conflict: OnConflict,
-    /// Not in a replay of entries that this node has applied before.
+    /// `false` in a replay of entries that this node has applied before.
     compares_hashes: bool,
 }
 
@@ -228,7 +232,7 @@ impl<M> Inner<M> {
             return Err(unknown("effects that this build does not know".into()));
         }
         let writer = effects.writer.unwrap_or_default();
-        self.builds.check_format(writer).map_err(incompatible)?;
+        self.builds.check_format(writer).map_err(|error| incompatible(error.to_string()))?;
 
         self.state.event_format = self.state.event_format.max(writer.event_format);
         self.state.set_time(entry.batch.time());
@@ -272,6 +276,7 @@ impl<M> Inner<M> {
         let writer = effects.writer.filter(|writer| writer.state_version == self.builds.own.state_version)?;
         let written = effects.state_hash.filter(|_| effects.end == self.state.end())?;
         let own = self.state.exact_hash().filter(|own| *own != written)?;
+
         let what = format!(
             "after entry {} of {}/{partition} (offsets {}..{}) the state hash is {own:016x}, but the leader had {written:016x}",
             entry.id, self.builds.own.service, entry.base, effects.end
@@ -310,6 +315,7 @@ pub(crate) fn stored_answer(effects: Result<Bytes, LogError>, id: &CommandId, en
         let mut answers = effects.steps.into_iter().flat_map(|step| step.answers);
         answers.find(|answer| answer.id[..] == id.0).ok_or_else(|| "the stored answer is missing".to_owned())
     });
+
     match found {
         Ok(answer) => with_position(answer, true, end),
         Err(why) => {
@@ -321,8 +327,7 @@ pub(crate) fn stored_answer(effects: Result<Bytes, LogError>, id: &CommandId, en
 
 /// Adds a position to an answer: the end of its own partition. The caller fills in the name and number of the
 /// partition.
-fn with_position(answer: pb::Answer, replayed: bool, end: u64) -> pb::ServiceAnswer {
-    let mut answer = answer;
+fn with_position(mut answer: pb::Answer, replayed: bool, end: u64) -> pb::ServiceAnswer {
     answer.positions.push(pb::Position { offset: end, ..pb::Position::default() });
     let outcome = service_answer::Outcome::Answered(pb::Answered { answer: Some(answer), replayed });
     pb::ServiceAnswer { outcome: Some(outcome) }
@@ -333,6 +338,7 @@ impl<M: Send + 'static> Machine for ReplicaMachine<M> {
         if let Some(observer) = &self.observer {
             observer(self.replica.service.info().name, self.replica.partition, &entry);
         }
+
         let partition = self.replica.partition;
         let mut inner = self.replica.lock();
         let (conflict, released) = match inner.apply(&*self.replica.service, partition, entry) {
@@ -342,6 +348,7 @@ impl<M: Send + 'static> Machine for ReplicaMachine<M> {
             Err(halt) => (Some(Conflict::Halt(halt)), Vec::new()),
         };
         drop(inner);
+
         conflict.into_iter().for_each(&*self.on_conflict);
         for (waiter, answer) in released {
             // A caller that no longer waits will send its command again.
@@ -381,7 +388,8 @@ impl<M: Send + 'static> Machine for ReplicaMachine<M> {
     fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), ContentError> {
         let (state, commands) = restore(&*self.replica.service, state, table)?;
         let mut inner = self.replica.lock();
-        (inner.state, inner.commands) = (state, commands);
+        inner.state = state;
+        inner.commands = commands;
         Ok(())
     }
 

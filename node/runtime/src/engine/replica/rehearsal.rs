@@ -2,7 +2,7 @@
 use super::{Replica, ReplicaMachine, builds::Conflict};
 use crate::service::{AnyService, state::State};
 use corduroy_log::{
-    Machine, PartitionId,
+    CommittedEntry, Machine, PartitionId,
     backup::{BackupError, BackupReplay, Progress},
 };
 use corduroy_proto::runtime as pb;
@@ -35,6 +35,20 @@ struct Findings {
     failure: OnceLock<String>,
 }
 
+impl Findings {
+    /// Counts the events of an entry that the replica is about to apply, and whether its state hash will be compared.
+    fn count(&self, replica: &Replica<()>, entry: &CommittedEntry<'_>) {
+        let state_version = replica.service.info().state_version;
+        let effects = pb::Effects::decode(entry.batch.effects()).unwrap_or_default();
+        let is_binding =
+            effects.writer.is_some_and(|writer| writer.state_version == state_version && !writer.is_canary);
+        let is_compared = is_binding && effects.state_hash.and(replica.with_state(State::exact_hash)).is_some();
+
+        self.events.fetch_add(entry.batch.records().into(), Ordering::Relaxed);
+        self.compared.fetch_add(is_compared.into(), Ordering::Relaxed);
+    }
+}
+
 /// An empty replica, to which the log of a backup is applied.
 pub(crate) struct Rehearsal {
     machine: Box<dyn Machine>,
@@ -44,36 +58,34 @@ pub(crate) struct Rehearsal {
 
 impl Rehearsal {
     pub(crate) fn new(service: Arc<dyn AnyService>, partition: u32) -> Self {
-        let state_version = service.info().state_version;
         let replica = Arc::new(Replica::new(service, partition, 0));
         let findings = Arc::<Findings>::default();
-        let [failing, counting] = [findings.clone(), findings.clone()];
+
+        let failing = findings.clone();
         let on_conflict = move |conflict| match conflict {
             Conflict::Halt(halt) => drop(failing.failure.set(halt.detail().into())),
             // The running build has ignored that hash, too.
             Conflict::Objection(_) => {}
         };
         let mut machine = ReplicaMachine::new(replica.clone(), Arc::new(on_conflict), ());
+
+        let counting = findings.clone();
         let observed = replica.clone();
-        machine.observer = Some(Arc::new(move |_, _, entry| {
-            let effects = pb::Effects::decode(entry.batch.effects()).unwrap_or_default();
-            let is_binding =
-                effects.writer.is_some_and(|writer| writer.state_version == state_version && !writer.is_canary);
-            let is_compared = is_binding && effects.state_hash.and(observed.with_state(State::exact_hash)).is_some();
-            counting.events.fetch_add(entry.batch.records().into(), Ordering::Relaxed);
-            counting.compared.fetch_add(is_compared.into(), Ordering::Relaxed);
-        }));
+        machine.observer = Some(Arc::new(move |_, _, entry| counting.count(&observed, entry)));
+
         Rehearsal { machine: Box::new(machine), findings, replica }
     }
 
     pub(crate) async fn run(
         self,
         backup: &BackupReplay,
-        (service, id): (&str, PartitionId),
+        service: &str,
+        id: PartitionId,
         progress: Progress<'_>,
     ) -> Result<RehearsalResult, BackupError> {
         let Findings { events, compared, failure } = &*self.findings;
         let began = backup.apply((service, id), self.machine, &|| failure.get().is_some(), progress).await?;
+
         let partition = id.partition();
         let checked = || check_commands(&*self.replica.service, &self.replica.state());
         let other = || began.and_then(|()| checked()).err().map(|why| format!("{service}/{partition}: {why}"));
@@ -87,7 +99,7 @@ impl Rehearsal {
     }
 }
 
-/// Checks that the commands which are still to be executed can be read. They would become dead letters.
+/// Checks that the commands which are still to be executed can be read. Unreadable ones would become dead letters.
 fn check_commands(service: &dyn AnyService, state: &State) -> Result<(), String> {
     // A new build sets its schedules again.
     let timers = state.timers().filter(|timer| timer.schedule.is_empty());

@@ -46,9 +46,9 @@ pub(crate) const OTHER_ROWS: u8 = 0xff;
 /// The rows that share the table with the aggregates, as far as they decide when it is written again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OtherRows {
-    /// Approximate size of those that are needed.
+    /// Approximate size of the rows that are still needed.
     pub bytes: u64,
-    /// Size of those that are in no table.
+    /// Size of the rows that are in no table yet.
     pub changed_bytes: u64,
     pub are_in_table: bool,
     pub need_new_table: bool,
@@ -167,6 +167,7 @@ impl Aggregates {
             self.sum = self.sum.wrapping_add(hash_of(key, after));
             self.bytes = self.bytes.saturating_add(size_of_row(key, after));
         }
+
         if after.is_none() && self.table.is_none() && self.frozen.rows.is_empty() {
             // No lower layer has a row that must be hidden.
             let removed = before.map_or(0, |before| (key.len() + before.len()) as u64);
@@ -179,11 +180,10 @@ impl Aggregates {
 
     /// All aggregates from a key on, sorted.
     pub(crate) fn walk(&self, from: &str) -> impl Iterator<Item = (Arc<str>, Row)> + Send + use<> {
-        let key =
-            |key: &Bytes| Arc::from(std::str::from_utf8(key).expect("keys are UTF-8, and their checksum was verified"));
-        let row = move |(found, row): (Bytes, Bytes)| (key(&found), Some(Row::Table(row)));
         let is_aggregate = |(key, _): &(Bytes, Bytes)| key.first() != Some(&OTHER_ROWS);
-        let table = self.table.as_ref().map(|table| table.range(from.as_bytes()).take_while(is_aggregate).map(row));
+        let table =
+            self.table.as_ref().map(|table| table.range(from.as_bytes()).take_while(is_aggregate).map(decode_row));
+
         let below = merge(self.frozen.walk(from), table.into_iter().flatten());
         merge(self.recent.walk(from), below).filter_map(|(key, row)| Some((key, row?)))
     }
@@ -232,14 +232,8 @@ impl Aggregates {
                 self.frozen.set(key.text, value);
             }
         }
-        let row = |(key, row): (Arc<str>, Row)| {
-            let value = match row {
-                Row::Memory(value) => Bytes::from_owner(value),
-                Row::Table(value) => value,
-            };
-            (Bytes::copy_from_slice(key.as_bytes()), value)
-        };
-        TableImage::New(self.freezes, Box::new(self.walk("").map(row)))
+
+        TableImage::New(self.freezes, Box::new(self.walk("").map(encode_row)))
     }
 
     /// Uses the table with the rows of this copy. Returns the data that it replaces, to be dropped. If there is a later
@@ -250,6 +244,21 @@ impl Aggregates {
         }
         (std::mem::take(&mut self.frozen), self.table.replace(table))
     }
+}
+
+/// Converts a row of a table to the form that the layers in memory have.
+fn decode_row((key, value): (Bytes, Bytes)) -> (Arc<str>, Option<Row>) {
+    let key = std::str::from_utf8(&key).expect("keys are UTF-8, and their checksum was verified");
+    (Arc::from(key), Some(Row::Table(value)))
+}
+
+/// Converts an aggregate to the key and the value of its row in a table.
+fn encode_row((key, row): (Arc<str>, Row)) -> (Bytes, Bytes) {
+    let value = match row {
+        Row::Memory(value) => Bytes::from_owner(value),
+        Row::Table(value) => value,
+    };
+    (Bytes::copy_from_slice(key.as_bytes()), value)
 }
 
 /// Approximate bytes of a row in a table, with its lengths.

@@ -26,11 +26,8 @@ impl State {
         state.aggregates = Aggregates::default();
         for (key, row) in rows {
             let migrated = S::migrate(version, &row).and_then(|state| state.to_stored_checked());
-            state.aggregates.replace(
-                &key,
-                None,
-                Some(migrated.map_err(|why| why.context(format_args!("aggregate {key:?}")))?),
-            );
+            let migrated = migrated.map_err(|why| why.context(format_args!("aggregate {key:?}")))?;
+            state.aggregates.replace(&key, None, Some(migrated));
         }
 
         state.lineage = if has_events { Lineage::Migrated } else { Lineage::Exact };
@@ -62,6 +59,7 @@ impl State {
         let rows = self.aggregates.walk(&from);
         let partition = from.is_empty().then(|| self.encoded_partition().into());
         let mut copy = pb::StateCopy { from, partition, state_changes, ..pb::StateCopy::default() };
+
         let mut bytes = 0;
         for (key, row) in rows {
             let row = pb::StoredAggregate { key: key.to_string(), state: row.to_vec().into(), removed: false };
@@ -75,7 +73,7 @@ impl State {
         copy
     }
 
-    /// Replaces a part of the state. The error: this build cannot read it.
+    /// Replaces a part of the state. Fails if this build cannot read the copy.
     pub(crate) fn apply_copy<S: Service>(&mut self, copy: &pb::StateCopy) -> Result<(), CodecError> {
         if let Some(partition) = &copy.partition {
             *self.partition_mut::<S>() = S::Partition::from_stored(partition)?;

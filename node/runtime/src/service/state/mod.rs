@@ -16,8 +16,33 @@ pub(crate) mod aggregates;
 mod migration;
 mod typed;
 
-/// The name of an effect, and that of its queue.
-pub(crate) type EffectQueue = (String, String);
+/// A queue of effects of one type.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct EffectQueue {
+    /// See [`Effect::NAME`](super::Effect::NAME).
+    pub effect: String,
+    /// See [`Effect::queue`](super::Effect::queue).
+    name: String,
+}
+
+/// When a timer, or the automatic retry of a dead letter, is due. Sorted by time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Due {
+    /// Log time, in microseconds.
+    time: u64,
+    /// The id of the timer or of the dead letter.
+    id: u64,
+}
+
+impl Due {
+    fn of_timer(timer: &pb::Timer) -> Self {
+        Due { time: timer.due, id: timer.id }
+    }
+
+    fn of_letter(letter: &pb::DeadLetter) -> Self {
+        Due { time: letter.again, id: letter.id }
+    }
+}
 
 /// A [`Service::Partition`](super::Service::Partition) of any type.
 trait PartitionState: Any + Send + Sync {
@@ -57,16 +82,16 @@ pub(crate) struct State {
     end: u64,
     time: Timestamp,
     timers: OrdMap<u64, Arc<pb::Timer>>,
-    /// Log time and id of each timer that is no effect.
-    timers_due: OrdSet<(u64, u64)>,
-    /// The same for effects, by their names and queues.
-    effects_due: OrdMap<EffectQueue, OrdSet<(u64, u64)>>,
+    /// The timers that are not effects.
+    timers_due: OrdSet<Due>,
+    /// The timers of effects, by queue.
+    effects_due: OrdMap<EffectQueue, OrdSet<Due>>,
     /// Ids of timers, by name and key.
     timer_ids: OrdMap<(String, String), u64>,
     next_timer: u64,
     letters: OrdMap<u64, Arc<pb::DeadLetter>>,
-    /// Automatic retries of dead letters: log time and number of the letter.
-    letters_due: OrdSet<(u64, u64)>,
+    /// Automatic retries of dead letters.
+    letters_due: OrdSet<Due>,
     /// Number of dead letters by key.
     blocked: OrdMap<Arc<str>, u64>,
     next_letter: u64,
@@ -148,19 +173,19 @@ impl State {
 
     /// The next timer, if it is due at this time.
     pub(crate) fn due_timer(&self, by: Timestamp) -> Option<Arc<pb::Timer>> {
-        let (due, id) = self.timers_due.get_min()?;
-        (*due <= by.0).then(|| self.timers.get(id).expect("a due timer exists").clone())
+        let due = self.timers_due.get_min()?;
+        (due.time <= by.0).then(|| self.timers.get(&due.id).expect("a due timer exists").clone())
     }
 
     /// Log time of the next timer or automatic retry.
     pub(crate) fn next_due(&self) -> Option<u64> {
-        [&self.timers_due, &self.letters_due].into_iter().filter_map(|due| due.get_min()).map(|(due, _)| *due).min()
+        [&self.timers_due, &self.letters_due].into_iter().filter_map(|due| due.get_min()).map(|due| due.time).min()
     }
 
     /// The next dead letter to be retried automatically, if that is due at this time.
     pub(crate) fn due_letter(&self, by: Timestamp) -> Option<Arc<pb::DeadLetter>> {
-        let (due, id) = self.letters_due.get_min()?;
-        (*due <= by.0).then(|| self.letters.get(id).expect("a due letter exists").clone())
+        let due = self.letters_due.get_min()?;
+        (due.time <= by.0).then(|| self.letters.get(&due.id).expect("a due letter exists").clone())
     }
 
     pub(crate) fn next_timer(&self) -> u64 {
@@ -168,7 +193,7 @@ impl State {
     }
 
     pub(crate) fn timers(&self) -> impl Iterator<Item = &pb::Timer> {
-        self.timers_due.iter().filter_map(|(_, id)| self.timers.get(id)).map(|timer| &**timer)
+        self.timers_due.iter().filter_map(|due| self.timers.get(&due.id)).map(|timer| &**timer)
     }
 
     pub(crate) fn timer(&self, id: u64) -> Option<&Arc<pb::Timer>> {
@@ -187,7 +212,7 @@ impl State {
 
     /// The next attempts of the effects in each queue, the earliest first.
     pub(crate) fn effect_queues(&self) -> impl Iterator<Item = (&EffectQueue, impl Iterator<Item = &Arc<pb::Timer>>)> {
-        self.effects_due.iter().map(|(queue, due)| (queue, due.iter().map(|(_, id)| &self.timers[id])))
+        self.effects_due.iter().map(|(queue, due)| (queue, due.iter().map(|due| &self.timers[&due.id])))
     }
 
     pub(crate) fn effects(&self) -> impl Iterator<Item = &pb::Timer> {
@@ -295,13 +320,15 @@ impl State {
             Some(Cause::Discard(discard)) => self.remove_letter(discard.letter),
             Some(Cause::Command(_) | Cause::Source(_) | Cause::Schedule(_)) | None => {}
         }
-        // First, because a new timer may have the name of a cancelled one.
+
+        // Cancel timers first, because a new timer may have the name of a cancelled one.
         for timer in &step.cancelled {
             self.remove_timer(*timer);
         }
         for timer in &step.timers {
             self.add_timer(timer);
         }
+
         for letter in step.dead_letter.as_deref().into_iter().chain(&step.dead_letters) {
             let id = if letter.id == 0 { self.next_letter } else { letter.id };
             self.next_letter = self.next_letter.max(id.strict_add(1));
@@ -320,51 +347,55 @@ impl State {
 
     fn insert_timer(&mut self, timer: pb::Timer) {
         self.hash = self.hash.wrapping_add(hash_of("timer", &timer.encode_to_vec()));
+
         match queue_of(&timer) {
-            Some(queue) => self.effects_due.entry(queue).or_default().insert((timer.due, timer.id)),
-            None => self.timers_due.insert((timer.due, timer.id)),
+            Some(queue) => self.effects_due.entry(queue).or_default().insert(Due::of_timer(&timer)),
+            None => self.timers_due.insert(Due::of_timer(&timer)),
         };
         if !timer.name.is_empty() {
             self.timer_ids.insert((timer.name.clone(), timer.key.clone()), timer.id);
         }
+
         self.timers.insert(timer.id, Arc::new(timer));
     }
 
     fn remove_timer(&mut self, id: u64) {
-        if let Some(timer) = self.timers.remove(&id) {
-            self.hash = self.hash.wrapping_sub(hash_of("timer", &timer.encode_to_vec()));
-            self.timers_due.remove(&(timer.due, id));
-            self.timer_ids.remove(&(timer.name.clone(), timer.key.clone()));
-            if let Some(queue) = queue_of(&timer) {
-                let due = &mut self.effects_due[&queue];
-                due.remove(&(timer.due, id));
-                if due.is_empty() {
-                    self.effects_due.remove(&queue);
-                }
+        let Some(timer) = self.timers.remove(&id) else { return };
+        self.hash = self.hash.wrapping_sub(hash_of("timer", &timer.encode_to_vec()));
+
+        self.timers_due.remove(&Due::of_timer(&timer));
+        self.timer_ids.remove(&(timer.name.clone(), timer.key.clone()));
+        if let Some(queue) = queue_of(&timer) {
+            let due = &mut self.effects_due[&queue];
+            due.remove(&Due::of_timer(&timer));
+            if due.is_empty() {
+                self.effects_due.remove(&queue);
             }
         }
     }
 
     fn add_letter(&mut self, letter: pb::DeadLetter) {
         self.hash = self.hash.wrapping_add(hash_of("letter", &letter.encode_to_vec()));
+
         if let Some(key) = blocked_key(&letter) {
             *self.blocked.entry(key).or_default() += 1;
         }
         if letter.again != 0 {
-            self.letters_due.insert((letter.again, letter.id));
+            self.letters_due.insert(Due::of_letter(&letter));
         }
+
         self.letters.insert(letter.id, Arc::new(letter));
     }
 
     fn remove_letter(&mut self, id: u64) {
-        if let Some(letter) = self.letters.remove(&id) {
-            self.hash = self.hash.wrapping_sub(hash_of("letter", &letter.encode_to_vec()));
-            self.letters_due.remove(&(letter.again, id));
-            let Some(key) = blocked_key(&letter) else { return };
-            match self.blocked.get(&key).copied() {
-                Some(count) if count > 1 => drop(self.blocked.insert(key, count - 1)),
-                _ => drop(self.blocked.remove(&key)),
-            }
+        let Some(letter) = self.letters.remove(&id) else { return };
+        self.hash = self.hash.wrapping_sub(hash_of("letter", &letter.encode_to_vec()));
+
+        self.letters_due.remove(&Due::of_letter(&letter));
+        let Some(key) = blocked_key(&letter) else { return };
+        match self.blocked.get(&key).copied() {
+            Some(count) if count > 1 => drop(self.blocked.insert(key, count - 1)),
+            _ => drop(self.blocked.remove(&key)),
         }
     }
 
@@ -381,6 +412,7 @@ impl State {
         if let Some(input) = inputs.pop_front() {
             self.hash = self.hash.wrapping_sub(hash_of("parked", &input.encode_to_vec()));
         }
+
         if inputs.is_empty() {
             self.parked.remove(key);
         } else {
@@ -390,15 +422,20 @@ impl State {
 
     /// Encodes the state for a checkpoint, without the commands and without the rows of the table.
     pub(crate) fn encode(&self) -> pb::ServiceState {
-        let aggregate = |(key, state): (&Arc<str>, Option<&Arc<[u8]>>)| pb::StoredAggregate {
+        let aggregates = self.aggregates.recent().map(|(key, state)| pb::StoredAggregate {
             key: key.to_string(),
             state: state.map(|state| Bytes::copy_from_slice(state)).unwrap_or_default(),
             removed: state.is_none(),
-        };
+        });
+        let parked = self.parked().map(|(key, inputs)| pb::ParkedInputs {
+            key: key.to_owned(),
+            inputs: inputs.iter().map(|input| (**input).clone()).collect(),
+        });
+
         pb::ServiceState {
             end: self.end,
             time: self.time.0,
-            aggregates: self.aggregates.recent().map(aggregate).collect(),
+            aggregates: aggregates.collect(),
             sum: self.aggregates.sum(),
             bytes: self.bytes(),
             partition: self.encoded_partition().into(),
@@ -406,13 +443,7 @@ impl State {
             next_timer: self.next_timer,
             letters: self.letters().cloned().collect(),
             next_letter: self.next_letter,
-            parked: self
-                .parked()
-                .map(|(key, inputs)| pb::ParkedInputs {
-                    key: key.to_owned(),
-                    inputs: inputs.iter().map(|input| (**input).clone()).collect(),
-                })
-                .collect(),
+            parked: parked.collect(),
             commands: None,
             hash: self.hash(),
             writer: None,
@@ -459,14 +490,15 @@ impl State {
         for parked in &encoded.parked {
             parked.inputs.iter().for_each(|input| state.park(input.clone()));
         }
-        (state.next_timer, state.next_letter) = (encoded.next_timer, encoded.next_letter);
+        state.next_timer = encoded.next_timer;
+        state.next_letter = encoded.next_letter;
 
         Ok(state)
     }
 }
 
 fn queue_of(timer: &pb::Timer) -> Option<EffectQueue> {
-    timer.effect.as_ref().map(|effect| (effect.name.clone(), effect.queue.clone()))
+    timer.effect.as_ref().map(|effect| EffectQueue { effect: effect.name.clone(), name: effect.queue.clone() })
 }
 
 /// Effects have no order, so their dead letters block nothing.

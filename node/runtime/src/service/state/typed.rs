@@ -115,7 +115,8 @@ impl State {
         is_own || before.is_some_and(|before| before != bytes_of(self))
     }
 
-    /// An aggregate stays decoded for the next event, unless storing could change it.
+    /// Applies events, to the aggregate `one` alone if that is given. An aggregate stays decoded for the next event, unless storing
+    /// could change it.
     fn evolve<'e, S: Service>(
         &mut self,
         one: Option<&str>,

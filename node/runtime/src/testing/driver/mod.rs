@@ -77,7 +77,7 @@ pub struct Outcome<T> {
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Identifies the invariant: it is the same wherever that is violated.
+    /// Identifies the invariant: the text is the same for all its violations.
     pub invariant: String,
     /// Where and how it was violated.
     pub violation: String,

@@ -37,14 +37,16 @@ impl<S: Simulator> Shrinker<'_, S> {
         }
     }
 
-    /// Changes the plan if it then still breaks the same invariant. Returns whether it does.
+    /// Keeps a change of the plan if the changed plan still breaks the same invariant. Returns whether the change was kept.
     pub fn attempt(&mut self, change: impl FnOnce(&mut S::Plan)) -> bool {
         let Some(left) = self.runs.checked_sub(1) else { return false };
         self.runs = left;
+
         let mut plan = self.plan.clone();
         change(&mut plan);
         let failure = self.simulator.run(&plan, None).result.err();
         let Some(failure) = failure.filter(|failure| failure.invariant == self.failure.invariant) else { return false };
+
         self.plan = plan;
         self.failure = failure;
         self.has_shrunk = true;

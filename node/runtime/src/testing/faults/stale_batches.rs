@@ -28,7 +28,7 @@ pub(super) async fn propose(cluster: &SimServices, topic: &'static str, partitio
         let proposed = cluster.logs().on(node, async move |log| on_leader(&log, topic, partition).await);
 
         let mut fenced = 0;
-        for (CommandBatch { term, sequence, .. }, outcome) in
+        for Proposal { batch: CommandBatch { term, sequence, .. }, outcome } in
             proposed.await.ok().and_then(Result::ok).unwrap_or_default()
         {
             match outcome {
@@ -52,10 +52,16 @@ pub(super) async fn propose(cluster: &SimServices, topic: &'static str, partitio
     0
 }
 
-type Outcome = (CommandBatch, Result<WriteOutcome, LogError>);
+/// A stale batch that was proposed.
+struct Proposal {
+    batch: CommandBatch,
+    outcome: Result<WriteOutcome, LogError>,
+}
 
-async fn on_leader(log: &Log, topic: &str, partition: u32) -> Result<Vec<Outcome>, LogError> {
+/// Reads the latest batches of a partition, and proposes some of them again. Does nothing unless this node leads.
+async fn on_leader(log: &Log, topic: &str, partition: u32) -> Result<Vec<Proposal>, LogError> {
     let partition = log.partition(topic, partition)?;
+
     let Range { start, end } = partition.offsets(corduroy_log::Consistency::Stale).await?;
     let mut decided = Vec::new();
     let mut at = end.saturating_sub(LOOKBACK).max(start);
@@ -68,36 +74,41 @@ async fn on_leader(log: &Log, topic: &str, partition: u32) -> Result<Vec<Outcome
             decided.extend(command_batch_in(&placed));
         }
     }
+
     let Some(term) = partition.leader_term() else { return Ok(Vec::new()) };
     // Proposes all batches before it awaits the first outcome. Otherwise the real executor would write in between.
     let mut proposed = Vec::new();
-    let mut outcomes = Vec::new();
     let probe = Probe::new(partition.clone());
     for batch in stale_batches(&decided, term, partition.next_command_batch(term)) {
         proposed.push((probe.write_unchecked(&batch).await, batch));
     }
+
+    let mut proposals = Vec::new();
     for (outcome, batch) in proposed {
         let outcome = match outcome {
             Ok(outcome) => outcome.await,
             Err(error) => Err(error),
         };
-        outcomes.push((batch, outcome));
+        proposals.push(Proposal { batch, outcome });
     }
-    Ok(outcomes)
+    Ok(proposals)
 }
 
 /// Selects batches that a stale executor might propose when batch `next` of this term is due.
 fn stale_batches(decided: &[CommandBatch], term: Term, next: u64) -> Vec<CommandBatch> {
     let of_this_term = || decided.iter().rev().filter(|batch| batch.term == term);
-    // A batch with sources is fenced by these, too. One without sources is only fenced by its number.
+    // A batch with sources is fenced by their cursors, too. A batch without sources is only fenced by its number.
     let again =
         of_this_term().filter(|batch| batch.sources.is_empty()).chain(of_this_term()).take(BATCHES_OF_A_KIND).cloned();
+
     // An idle leader has written no batch that could be repeated.
     let last = of_this_term().next().cloned().unwrap_or_else(|| CommandBatch { term, ..CommandBatch::default() });
     let behind_a_gap = [CommandBatch { sequence: next + GAP, ..last }];
+
     let of_before = decided.iter().filter(|batch| batch.term < term);
     let of_before =
         of_before.filter(|batch| (next..next + 2 * BATCHES_OF_A_KIND as u64).contains(&batch.sequence)).cloned();
+
     // Batches of earlier terms with the next number go first, while no other batch is in flight.
     of_before.chain(again).chain(behind_a_gap).collect()
 }

@@ -107,7 +107,7 @@ fn commands_take_effect_once_while_their_leader_moves_to_new_node() {
 
 /// The nodes that have state of the counter in memory.
 fn hosts(cluster: &SimServices) -> Vec<NodeId> {
-    cluster.states().into_values().flatten().map(|(node, ..)| node).collect()
+    cluster.states().into_values().flatten().map(|replica| replica.node).collect()
 }
 
 #[test]

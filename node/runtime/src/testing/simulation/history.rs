@@ -19,8 +19,9 @@ pub(super) struct History {
     pub timeline: Vec<String>,
     pub commands: BTreeMap<CommandId, SentCommand>,
     pub effect_faults: Vec<EffectFault>,
-    /// The first of each.
+    /// The first dead letter of the run.
     pub dead_letter: Option<String>,
+    /// Why the first effect that cannot be simulated has failed.
     pub broken_effect: Option<String>,
     partitions: BTreeMap<(&'static str, u32), PartitionHistory>,
     decisions: Vec<Decision>,
@@ -40,6 +41,13 @@ struct Decision {
     service: &'static str,
     partition: u32,
     events: Vec<Record>,
+}
+
+/// The input of a step, for the timeline.
+struct StepInput {
+    /// `None`: the step does not name the key of its input.
+    key: Option<String>,
+    text: String,
 }
 
 fn key_of(record: &Record) -> String {
@@ -91,25 +99,26 @@ impl History {
         self.timeline.push(format!("{days}{clock}  {subject:<16}  {text}"));
     }
 
-    /// Takes an entry, unless another replica has applied it before.
+    /// Records an entry, unless another replica has applied it before.
     pub fn observe(&mut self, service: &'static str, partition: u32, entry: &CommittedEntry<'_>) {
         let seen = &mut self.partitions.entry((service, partition)).or_default().index;
         if entry.id.index <= *seen {
             return;
         }
         *seen = entry.id.index;
+
         let mut records = entry.batch.decode(entry.base).expect("this build has written it").into_iter();
         for step in pb::Effects::decode(entry.batch.effects()).expect("this build has written it").steps {
             let decision =
                 Decision { service, partition, events: records.by_ref().take(step.events as usize).collect() };
             let fired = self.update_timers(&decision, &step);
-            if let Some((key, input)) = self.input_of(service, &step, fired) {
+            if let Some(StepInput { key, text }) = self.input_of(service, &step, fired) {
                 let key = key
                     .or_else(|| decision.events.first().map(key_of))
                     .or_else(|| Some(step.timers.first()?.key.clone()));
                 let results = self.results_of(&decision, key.as_deref(), &step);
                 let subject = key.map_or(service.into(), |key| format!("{service}/{key}"));
-                self.note(&subject, &format!("{input} -> {results}"));
+                self.note(&subject, &format!("{text} -> {results}"));
             }
             self.decisions.push(decision);
         }
@@ -120,12 +129,13 @@ impl History {
         let partition = self.partitions.entry((decision.service, decision.partition)).or_default();
         partition.timers.retain(|id, _| !step.cancelled.contains(id));
         let fired = match step.cause {
-            // A repeating one was just replaced by its successor.
+            // A repeating timer was just replaced by its successor.
             Some(Cause::Timer(id) | Cause::Effect(id)) => {
                 partition.timers.remove(&id).or_else(|| partition.timers.get(&partition.last_timer).cloned())
             }
             _ => None,
         };
+
         for timer in &step.timers {
             partition.last_timer += 1;
             partition.timers.insert(partition.last_timer, timer.clone());
@@ -133,39 +143,45 @@ impl History {
         fired
     }
 
-    /// The key of the input of a step, if the step has it, and the input as text.
-    fn input_of(&self, service: &str, step: &pb::Step, fired: Option<pb::Timer>) -> Option<(Option<String>, String)> {
+    /// Describes the input of a step. `fired` is the timer that has caused the step. `None`: the timeline leaves the step out.
+    fn input_of(&self, service: &str, step: &pb::Step, fired: Option<pb::Timer>) -> Option<StepInput> {
         let command = |bytes: &[u8]| shown(self.program.decoder(service).command(bytes));
         Some(match (step.cause.as_ref()?, fired) {
             (Cause::Schedule(_), _) => return None,
-            (_, Some(pb::Timer { key, effect: Some(effect), .. })) => (Some(key), format!("result of {}", effect.name)),
-            (_, Some(timer)) => (Some(timer.key), format!("timer: {}", command(&timer.command))),
+            (_, Some(pb::Timer { key, effect: Some(effect), .. })) => {
+                StepInput { key: Some(key), text: format!("result of {}", effect.name) }
+            }
+            (_, Some(timer)) => StepInput { key: Some(timer.key), text: format!("timer: {}", command(&timer.command)) },
             (Cause::Command(cause), _) => {
-                (Some(cause.key.clone()), command(&self.commands.get(&CommandId::from_bytes(&cause.id)?)?.command))
+                let sent = self.commands.get(&CommandId::from_bytes(&cause.id)?)?;
+                StepInput { key: Some(cause.key.clone()), text: command(&sent.command) }
             }
-            (Cause::Source(pb::SourceCause { topic, partition, offset, .. }), _) => {
-                let own =
-                    self.decisions.iter().rev().filter(|other| other.service == topic && other.partition == *partition);
-                let text = match own.flat_map(|other| &other.events).find(|record| record.offset == *offset) {
-                    Some(record) => format!(
-                        "on {} of {topic}/{}",
-                        self.program.decoder(topic).event(&record.value).name,
-                        key_of(record)
-                    ),
-                    None => format!("on record {offset} of {topic}"),
-                };
-                (None, text)
-            }
-            _ => (None, "an input that has waited".into()),
+            (Cause::Source(source), _) => StepInput { key: None, text: self.describe_source(source) },
+            _ => StepInput { key: None, text: "an input that has waited".into() },
         })
     }
 
+    /// Describes the event or record that has caused a step.
+    fn describe_source(&self, source: &pb::SourceCause) -> String {
+        let pb::SourceCause { topic, partition, offset, .. } = source;
+        let own = self.decisions.iter().rev().filter(|other| other.service == topic && other.partition == *partition);
+        match own.flat_map(|other| &other.events).find(|record| record.offset == *offset) {
+            Some(record) => {
+                let event = self.program.decoder(topic).event(&record.value);
+                format!("on {} of {topic}/{}", event.name, key_of(record))
+            }
+            None => format!("on record {offset} of {topic}"),
+        }
+    }
+
+    /// Describes the results of a step. Also records accepted commands, dead letters, and effects without a function.
     fn results_of(&mut self, decision: &Decision, key: Option<&str>, step: &pb::Step) -> String {
         let mut results = Vec::new();
         for record in &decision.events {
             let event = shown(self.program.decoder(decision.service).event(&record.value));
             results.push(if key == Some(&key_of(record)) { event } else { format!("{event} for {}", key_of(record)) });
         }
+
         results.extend(step.timers.iter().map(|timer| match &timer.effect {
             _ if timer.tries > 0 => "retry".into(),
             Some(effect) => format!("effect {}", effect.name),
@@ -176,6 +192,7 @@ impl History {
                 self.broken_effect.get_or_insert(format!("effect {name} has no function: add one with `App::effect`"));
             }
         }
+
         for answer in &step.answers {
             match &answer.outcome {
                 Some(answer::Outcome::Refusal(refusal)) => {
@@ -186,12 +203,14 @@ impl History {
                     .extend(CommandId::from_bytes(&answer.id).and_then(|id| self.commands.get(&id)).cloned()),
             }
         }
+
         for letter in step.dead_letter.as_deref().into_iter().chain(&step.dead_letters) {
             let key = letter.input.as_ref().map_or("", |input| &input.key);
             self.dead_letter.get_or_insert(format!("{}/{key}: {}: {}", decision.service, letter.reason, letter.error));
             results.push(format!("dead letter: {}", letter.error));
         }
         results.extend(step.parks.as_ref().map(|_| "waits".into()));
+
         if results.is_empty() { "nothing".into() } else { results.join(", ") }
     }
 
@@ -251,6 +270,7 @@ impl<O> End<O> {
     /// Applies all events. `visit` gets each aggregate that a decision has changed.
     pub(super) fn replay<S: Service>(&self, visit: impl Fn(&str, &S::State)) -> BTreeMap<u32, State> {
         self.require(S::NAME);
+
         let mut partitions: BTreeMap<u32, State> = BTreeMap::new();
         for decision in self.decisions.iter().filter(|decision| decision.service == S::NAME) {
             let state = partitions.entry(decision.partition).or_insert_with(|| State::new::<S>().strict());

@@ -167,6 +167,7 @@ impl<O: Clone + Send + Sync + 'static> Simulation<O> {
         self.program.check_services().map_err(|error| SimulationError::Setup(error.to_string()))?;
         let chosen = variable(SEED)?;
         let seeds = chosen.map_or(0..variable(SEEDS)?.unwrap_or(self.seeds), |seed| seed..seed.saturating_add(1));
+
         let driven = Driven(self);
         let mut events = 0;
         for seed in seeds {
@@ -181,6 +182,7 @@ impl<O: Clone + Send + Sync + 'static> Simulation<O> {
                 }
             }
         }
+
         driven.missing(&events, 0).pop().map_or(Ok(()), |why| Err(SimulationError::Setup(why)))
     }
 }
@@ -234,14 +236,11 @@ impl<O: Clone + Send + Sync + 'static> Simulator for Driven<O> {
             let outside = outside.clone();
             Arc::new(move |node| fakes.iter().fold(node, |node, add| add(node, outside.clone())))
         };
+
         let ended = quietly(|| run::run(&sim, plan, &history, previous.clone(), add_fakes, *allows_dead_letters));
         let halt = plan::NODES.into_iter().find_map(|node| Some(format!("node {node}: {}", sim.world().halted(node)?)));
-        // Their tasks refer to the simulation, which would never be freed.
-        let stop = async |sim: &ServiceSim| {
-            plan::NODES.into_iter().filter(|node| sim.world().is_alive(*node)).for_each(|node| sim.world().kill(node));
-            sim.sleep(std::time::Duration::from_secs(1)).await;
-        };
-        quietly(|| sim.run(stop)).ok();
+        quietly(|| sim.run(stop_nodes)).ok();
+
         let mut history = lock(&history);
         let letter = history.dead_letter.take().filter(|_| !allows_dead_letters);
         let built_in = [
@@ -254,6 +253,7 @@ impl<O: Clone + Send + Sync + 'static> Simulator for Driven<O> {
             let end = history.end(lock(&outside).clone());
             invariants.iter().find_map(|(name, check)| Some((name.as_str(), quietly(|| check(&end)).err()?)))
         });
+
         let events = std::mem::take(&mut history.timeline);
         let result = match violated {
             Some((name, why)) => {
@@ -281,19 +281,26 @@ impl<O: Clone + Send + Sync + 'static> Simulator for Driven<O> {
     }
 
     fn missing(&self, events: &usize, _: u64) -> Vec<String> {
-        let text = || {
-            format!(
-                "no seed was run, or the workload has caused no event, so the test proves nothing. {SEED}=0 prints a run"
-            )
-        };
-        (*events == 0).then(text).into_iter().collect()
+        if *events > 0 {
+            return Vec::new();
+        }
+        vec![format!(
+            "no seed was run, or the workload has caused no event, so the test proves nothing. {SEED}=0 prints a run"
+        )]
     }
+}
+
+/// Kills all nodes. Otherwise their tasks would refer to the simulation, and it would never be freed.
+async fn stop_nodes(sim: &ServiceSim) {
+    plan::NODES.into_iter().filter(|node| sim.world().is_alive(*node)).for_each(|node| sim.world().kill(node));
+    sim.sleep(std::time::Duration::from_secs(1)).await;
 }
 
 /// What separates the message of a panic from its place in the code.
 const AT: &str = "\n  at ";
 
-/// A shorter run must fail at the same assertion: another one may only miss a command that was removed.
+/// Identifies a violation by its invariant and its assertion. A shorter run must fail at the same assertion, because another
+/// assertion may fail only for the lack of a command that was removed.
 fn identity(invariant: &str, why: &str) -> String {
     format!("{invariant} {}", why.rsplit_once(AT).map_or("", |(_, place)| place))
 }
@@ -303,6 +310,7 @@ fn quietly<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     thread_local!(static IS_QUIET: Cell<bool> = const { Cell::new(false) });
     thread_local!(static PLACE: Cell<Option<String>> = const { Cell::new(None) });
     static HOOK: Once = Once::new();
+
     HOOK.call_once(|| {
         let print = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
@@ -313,6 +321,7 @@ fn quietly<T>(work: impl FnOnce() -> T) -> Result<T, String> {
             }
         }));
     });
+
     IS_QUIET.set(true);
     let result = panic::catch_unwind(AssertUnwindSafe(work));
     IS_QUIET.set(false);

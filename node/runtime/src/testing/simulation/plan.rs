@@ -22,7 +22,7 @@ const LONGEST_SLEEP: Duration = Duration::from_secs(5);
 pub(super) struct Plan {
     pub seed: u64,
     pub setup: Vec<(Duration, Action)>,
-    /// Both are sorted by their times, which leave out what is skipped.
+    /// Actions and faults are sorted by their times. These do not count the time that is skipped.
     pub actions: Vec<(Duration, Action)>,
     pub faults: Vec<(Duration, Disturbance)>,
 }
@@ -65,13 +65,7 @@ pub(super) enum EffectFault {
 
 impl Plan {
     pub(super) fn draw(seed: u64, setup: &[Script], workloads: &[Script], program: &Registry) -> Self {
-        let write = |name, scripts: &[Script]| {
-            let rng = RefCell::new(SeededRng::named(seed, name));
-            let mut workload = Workload { rng, services: program.names(), now: Duration::ZERO, actions: Vec::new() };
-            scripts.iter().for_each(|script| script(&mut workload));
-            workload.actions
-        };
-        let actions = write("workload", workloads);
+        let actions = run_scripts(SeededRng::named(seed, "workload"), workloads, program);
         let targets: Vec<_> =
             program.hosts().flat_map(|host| (0..host.partitions).map(|at| (host.name(), at))).collect();
         assert!(!targets.is_empty(), "the program has no service");
@@ -84,6 +78,7 @@ impl Plan {
             let near = rng.pick(&times);
             let at = near + rng.scaled_millis(1..=100);
             let lasts = rng.scaled_millis(200..=3000);
+
             // Outages are frequent, because they let timers fire before late results, which services often get wrong.
             if rng.one_in(4) {
                 faults.push((at, Disturbance::Outage(lasts)));
@@ -106,7 +101,9 @@ impl Plan {
             }
         }
         faults.sort_by_key(|(at, _)| *at);
-        Plan { seed, setup: write("setup", setup), actions, faults }
+
+        let setup = run_scripts(SeededRng::named(seed, "setup"), setup, program);
+        Plan { seed, setup, actions, faults }
     }
 
     /// Adds the steps of a rolling update, spread over the workload.
@@ -120,6 +117,14 @@ impl Plan {
         self.faults.sort_by_key(|(at, _)| *at);
         self
     }
+}
+
+/// Runs scripts, and returns the actions that they add, each with its time.
+fn run_scripts(rng: SeededRng, scripts: &[Script], program: &Registry) -> Vec<(Duration, Action)> {
+    let mut workload =
+        Workload { rng: RefCell::new(rng), services: program.names(), now: Duration::ZERO, actions: Vec::new() };
+    scripts.iter().for_each(|script| script(&mut workload));
+    workload.actions
 }
 
 impl fmt::Display for Plan {
@@ -148,6 +153,7 @@ impl Workload {
         assert!(self.services.contains(&S::NAME), "the program has no service {:?}: add it with `service`", S::NAME);
         let key = key.into();
         let sent = SentCommand { service: S::NAME, key: key.clone(), command: checked(&command) };
+
         let call = async move |cluster: SimServices, id| cluster.command_as::<S>(id, &key, &command).await.map(drop);
         let send: Rc<SendCommand> = Rc::new(move |cluster, id| {
             let call = call.clone();

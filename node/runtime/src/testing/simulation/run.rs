@@ -50,11 +50,13 @@ pub(super) fn run(
     let outdated = RefCell::new(NODES.into_iter().filter(|_| previous.is_some()).collect());
     let current = build.clone();
     let services = move |node| previous.iter().fold(current(node), |node, previous| previous.replace_in(node));
+
     sim.run(async |sim| {
         let cluster = sim.cluster(NODES.len() as u64, services).await;
         let run = Run { sim, cluster, history, build, outdated, appending: tokio::sync::Mutex::default() };
         run.set_up(plan).await;
         let before = lock(history).events();
+
         let mut start = Duration::ZERO;
         for (at, action) in &plan.actions {
             if let Action::Skip(duration) = action {
@@ -64,7 +66,8 @@ pub(super) fn run(
             }
         }
         run.play(plan, start..Duration::MAX).await;
-        // Shrinking may have removed some.
+
+        // Shrinking may have removed some updates from the plan.
         for node in run.outdated.take() {
             run.update(node, Duration::ZERO).await;
         }
@@ -84,27 +87,31 @@ fn simulated_node(
     for function in Arc::make_mut(&mut node.effects).values_mut() {
         function.call = Arc::new(|_, _| Box::pin(async { panic!("replace its function with `Simulation::effect`") }));
     }
+
     let real = node.effects.clone();
     let mut node = add_fakes(node);
     for (names, function) in Arc::make_mut(&mut node.effects) {
+        let (service, name) = *names;
         assert!(
             real.contains_key(names),
-            "the program has no function for the effect {:?}: add one with `App::effect`",
-            names.1
+            "the program has no function for the effect {name:?}: add one with `App::effect`"
         );
-        add_faults(function, *names, history.clone(), may_give_up);
+        add_faults(function, service, name, history.clone(), may_give_up);
     }
-    let [observing, timing] = [history.clone(), history.clone()];
+
+    let observing = history.clone();
+    let timing = history.clone();
     node.observer =
         Some(Arc::new(move |service, partition, entry| lock(&observing).observe(service, partition, entry)));
     node.time_floor = Some(Arc::new(move || lock(&timing).now()));
     node
 }
 
-/// Lets a function take some time, and suffer from the current fault.
+/// Wraps the function of an effect, so that each call takes some time and is subject to the current fault.
 fn add_faults(
     function: &mut EffectFunction,
-    (service, name): (&'static str, &'static str),
+    service: &'static str,
+    name: &'static str,
     history: Arc<Mutex<History>>,
     may_give_up: bool,
 ) {
@@ -117,6 +124,7 @@ fn add_faults(
             let fault =
                 lock(&history).effect_faults.last().copied().filter(|fault| may_fail || *fault == EffectFault::Delay);
             let one_way = if fault == Some(EffectFault::Delay) { 1000 * MS } else { 10 * MS }.min(timeout / 3);
+
             world::sleep(one_way).await;
             let result = match fault {
                 Some(EffectFault::Fail) => Err("FAULT: the call does not arrive".into()),
@@ -125,6 +133,7 @@ fn add_faults(
                     Err(EffectError::permanent(lock(&history).broken_effect.get_or_insert(why)))
                 }),
             };
+
             let decoder = lock(&history).program.decoder(service);
             let answer = result.as_ref().map_or_else(ToString::to_string, |command| shown(decoder.command(command)));
             let remark = match fault {
@@ -134,6 +143,7 @@ fn add_faults(
             };
             let effect = shown(Content::of_effect(name, &timer.command));
             lock(&history).note("outside", &format!("{effect} for {} -> {answer}{remark}", timer.key));
+
             world::sleep(one_way).await;
             if fault == Some(EffectFault::LoseResult) { Err("the answer was lost".into()) } else { result }
         })
@@ -144,8 +154,9 @@ struct Run<'a> {
     sim: &'a ServiceSim,
     cluster: SimServices,
     history: &'a Mutex<History>,
-    /// The program, and the nodes that still have an earlier build.
+    /// Adds the services of the program to a node.
     build: AddServices,
+    /// The nodes that still have an earlier build.
     outdated: RefCell<BTreeSet<NodeId>>,
     /// Records are appended one after the other.
     appending: tokio::sync::Mutex<()>,
@@ -179,9 +190,11 @@ impl Run<'_> {
                 assert!(sources.contains(topic), "no service reads the topic {topic:?}");
             }
         }
+
         for topic in sources.into_iter().filter(|topic| program.host(topic).is_none() && !topic.starts_with('_')) {
             self.cluster.logs().create_topic(NewTopic::new(topic, 1)).await.expect("there is no fault yet");
         }
+
         for (_, action) in &plan.setup {
             match action {
                 Action::Skip(duration) => self.skip(*duration).await,
@@ -200,6 +213,7 @@ impl Run<'_> {
         let world = self.sim.world();
         let began = world.elapsed();
         let until = |at: Duration| world.sleep((began + (at - times.start)).saturating_sub(world.elapsed()));
+
         let actions = plan.actions.iter().filter(|(at, _)| times.contains(at)).map(async |(at, action)| {
             until(*at).await;
             match self.act(action).await {
@@ -208,6 +222,7 @@ impl Run<'_> {
                 Err(error) => panic!("a command has no answer after a minute: {error}"),
             }
         });
+
         let inject = async |(at, fault): &(Duration, Disturbance)| {
             until(*at).await;
             self.disturb(*fault).await;
@@ -220,6 +235,7 @@ impl Run<'_> {
                 inject(fault).await;
             }
         };
+
         join3(
             join_all(actions),
             join_all(of_effects.into_iter().map(|fault| async { inject(fault).await })),
@@ -242,7 +258,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Appends at the end that the topic had before, until it has a record there.
+    /// Appends a record exactly once: reads the end of the topic, then retries a conditional append until that offset has a record.
     async fn append(&self, topic: &str, record: &NewRecord) {
         let _turn = self.appending.lock().await;
         let logs = self.cluster.logs();
@@ -257,6 +273,7 @@ impl Run<'_> {
                 }
                 log.offsets(&name, 0, Consistency::Linearizable).await
             });
+
             match (attempt.await, offset) {
                 (Ok(Ok(Range { end, .. })), None) => {
                     let [key, value] =
@@ -321,12 +338,14 @@ impl Run<'_> {
         self.outdated.borrow_mut().remove(&node);
         self.cluster.kill(node);
         self.sim.sleep(down).await;
+
         self.check_halts();
         let build = self.build.clone();
         self.cluster.deploy(node, move |node| build(node)).await;
         self.cluster.ready().await;
     }
 
+    /// When the first of the timers for which `counts` holds is due. `None` also after an effect has broken the run.
     fn next_due(&self, counts: impl Fn(&&corduroy_proto::runtime::Timer) -> bool) -> Option<Timestamp> {
         if lock(self.history).broken_effect.is_some() {
             return None;
@@ -344,7 +363,7 @@ impl Run<'_> {
         lock(self.history).note("clients", &format!("wait for {}", humantime::format_duration(duration)));
         let end = lock(self.history).now() + duration;
         for _ in 0..MAX_JUMPS {
-            // Leaders notice a jump within half of this.
+            // Leaders notice a jump of the clock within half of this pause.
             self.sim.sleep(1000 * MS).await;
             let Some(due) = self.next_due(|timer| timer.due <= end.0) else { break };
             self.jump_to(due);

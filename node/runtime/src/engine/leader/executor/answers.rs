@@ -1,6 +1,6 @@
 //! Encodes the replies and refusals of a decision.
 use super::{Execution, Executor, plain_answer};
-use crate::service::{CommandId, Outcome, Refusal, Reply};
+use crate::service::{CodecError, CommandId, Outcome, Refusal, Reply};
 use corduroy_log::world::panic_message;
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message;
@@ -13,7 +13,7 @@ impl Executor {
         execution: &Execution<'_>,
         outcome: Outcome,
         refusal: Option<Refusal>,
-    ) -> Result<Vec<pb::Answer>, String> {
+    ) -> Result<Vec<pb::Answer>, CodecError> {
         let Outcome { answers: mut replies, deferred, positions, .. } = outcome;
         match (execution.client(), refusal) {
             (Some(client), Some(refusal)) => replies.push((client, Reply::Refusal(refusal))),
@@ -25,11 +25,12 @@ impl Executor {
 
         let answers = replies.into_iter().map(|(command_id, reply)| self.encode_answer(command_id, reply, &positions));
         let answers = catch_unwind(AssertUnwindSafe(|| Vec::from_iter(answers)));
-        let mut answers = answers.map_err(|panic| format!("an answer panicked: {}", panic_message(&*panic)))?;
+        let mut answers =
+            answers.map_err(|panic| CodecError::new(format!("an answer panicked: {}", panic_message(&*panic))))?;
 
         let bytes = answers.iter().map(Message::encoded_len).sum::<usize>() as u64;
         if bytes > self.input_limit {
-            return Err(format!("{bytes} bytes of answers: at most {} are allowed", self.input_limit));
+            return Err(CodecError::new(format!("{bytes} bytes of answers: at most {} are allowed", self.input_limit)));
         }
         if let Cause::Redrive(_) = execution.cause {
             answers.extend(plain_answer(execution.command_id, Ok(())));

@@ -1,7 +1,7 @@
 //! Dead letters: inputs that cannot be executed. Later inputs of the same key wait behind them, which is called
 //! *parked* (R58). Commands of an event are also parked if their command batch has no more room.
-use super::{Executor, StepResult, routing::route};
-use crate::service::{CommandId, DeadLetterKind, Refusal};
+use super::{Executor, PoisonInput, StepResult, routing::route};
+use crate::service::{CommandId, DeadLetterKind, Refusal, Unreadable};
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message as _;
@@ -77,6 +77,7 @@ impl Executor {
             let refusal = self.missing_letter(letter);
             return self.answer_only(Cause::Command(cause), command_id, Err(refusal));
         }
+
         let discard = Cause::Discard(pb::Discard { letter, reason, command: Some(cause) });
         self.answer_only(discard, command_id, Ok(()))
     }
@@ -118,6 +119,7 @@ impl Executor {
             self.add(pb::Step { cause: Some(cause), timers: vec![timer], answers, ..pb::Step::default() });
             return StepResult::Added;
         }
+
         let Some(event) = &input.event else { return self.execute(cause, input, command_id, letter) };
         let source = input.source.clone().unwrap_or_default();
         match route(&*self.service, &self.place, self.input_limit, &source, event) {
@@ -130,14 +132,14 @@ impl Executor {
                     StepResult::Poison => StepResult::Poison,
                 }
             }
-            Err(why) => {
+            Err(Unreadable(why)) => {
                 self.add_dead_letter(cause, input.clone(), DeadLetterKind::Invalid, why, letter);
                 StepResult::Added
             }
         }
     }
 
-    /// The error for an event that is too old. Retries never are: a redrive is wanted in any case, and a postponed
+    /// The error for an event that is too old. Retries never expire: a redrive is wanted in any case, and a postponed
     /// input was young enough at its first attempt.
     pub(crate) fn expiry_error(&self, cause: &Cause, input: &pb::Input) -> Option<String> {
         let max_age =
@@ -147,11 +149,12 @@ impl Executor {
         (age > max_age).then(|| format!("the event expired: it was {age:?} old, and the maximum age is {max_age:?}"))
     }
 
+    /// Remembers an input that has failed after it changed the leader state, so that its next execution makes it a dead letter.
     pub(crate) fn mark_as_poison(&mut self, cause: &Cause, input: &pb::Input, why: String) -> StepResult {
         if self.poison.len() == MAX_POISON {
             self.poison.pop_front();
         }
-        self.poison.push_back((identity(cause), input.clone(), why));
+        self.poison.push_back(PoisonInput { cause: identity(cause), input: input.clone(), why });
         StepResult::Poison
     }
 
@@ -170,6 +173,7 @@ impl Executor {
             Cause::Redrive(redrive) => redrive.command.as_ref().and_then(|command| CommandId::from_bytes(&command.id)),
             _ => None,
         };
+
         let error = shortened(error);
         let is_of_client = matches!(cause, Cause::Command(_));
         // The text of a defect, such as a panic, is for operators.
@@ -177,6 +181,7 @@ impl Executor {
             true => "the service failed".to_owned(),
             false => format!("the service failed: {error}"),
         };
+
         if is_of_client && input.encoded_len() as u64 > super::largest_input(self.input_limit) {
             tracing::error!(
                 service = self.service.info().name,
@@ -187,6 +192,7 @@ impl Executor {
             self.answer_only(cause, command_id, Err(Refusal::new("fault", why)));
             return;
         }
+
         let id = before.map_or(0, |letter| letter.id);
         let number = if id == 0 { self.state.next_letter() } else { id };
         let name = format!("{}-{}-{number}", self.service.info().name, self.place.partition);
@@ -197,6 +203,7 @@ impl Executor {
             outcome: Some(answer::Outcome::Refusal(refusal.0)),
             positions: Vec::new(),
         });
+
         let now = self.draft.time.0;
         let redriven = input.effect.as_ref().map_or(0, |effect| effect.redriven);
         let letter = self.with_retry_time(pb::DeadLetter {
@@ -209,6 +216,7 @@ impl Executor {
             last: now,
             again: 0,
         });
+
         let step = pb::Step {
             cause: Some(cause),
             answers: answers.into_iter().collect(),

@@ -1,7 +1,7 @@
 //! Turns the event of a source into inputs. That needs no state, so the reader of the source does it, beside the leader loop.
 use super::{Executor, STEP_BYTES, largest_input};
 use crate::{
-    service::{AnyService, Place, text_key},
+    service::{AnyService, Place, Unreadable, text_key},
     telemetry::trace::TraceContext,
 };
 use corduroy_log::{NewRecord, Record, world::panic_message};
@@ -18,12 +18,27 @@ pub(crate) type Router = Arc<dyn Fn(pb::SourceCause, Record) -> RoutedEvent + Se
 /// What an event of a source means for a partition.
 pub(crate) struct RoutedEvent {
     pub source: pb::SourceCause,
-    /// Its commands. The error: the event itself, and why it cannot be routed.
-    pub inputs: Result<Vec<pb::Input>, (Box<pb::Input>, String)>,
+    /// The commands that the event is routed to.
+    pub inputs: Result<Vec<pb::Input>, UnroutedEvent>,
     /// Size of the inputs. 0: there are none.
     pub bytes: usize,
     /// See [`Recipients::can_wait`](crate::service::Recipients::can_wait).
     pub can_wait: bool,
+}
+
+/// An event that cannot be routed. It becomes a dead letter.
+pub(crate) struct UnroutedEvent {
+    pub event: Box<pb::Input>,
+    pub why: String,
+}
+
+impl RoutedEvent {
+    fn unrouted(source: pb::SourceCause, record: NewRecord, why: String) -> Self {
+        let key = text_key(&record).to_owned();
+        let event = pb::Input { key, source: Some(source.clone()), event: Some(record), ..pb::Input::default() };
+        let bytes = size_of_input(&event);
+        RoutedEvent { source, inputs: Err(UnroutedEvent { event: Box::new(event), why }), bytes, can_wait: false }
+    }
 }
 
 /// The commands of an event, as in [`RoutedEvent`].
@@ -42,17 +57,7 @@ impl Executor {
             let record = NewRecord::from(record);
             match route(&*service, &place, quarter, &source, &record) {
                 Ok(Commands { inputs, bytes, can_wait }) => RoutedEvent { source, inputs: Ok(inputs), bytes, can_wait },
-                Err(why) => {
-                    let key = text_key(&record).to_owned();
-                    let event =
-                        pb::Input { key, source: Some(source.clone()), event: Some(record), ..pb::Input::default() };
-                    RoutedEvent {
-                        source,
-                        bytes: size_of_input(&event),
-                        inputs: Err((event.into(), why)),
-                        can_wait: false,
-                    }
-                }
+                Err(Unreadable(why)) => RoutedEvent::unrouted(source, record, why),
             }
         })
     }
@@ -62,17 +67,17 @@ fn size_of_input(input: &pb::Input) -> usize {
     input.encoded_len() + STEP_BYTES
 }
 
-/// Calls the function of a source. `quarter`: of a log entry. The error says why the event cannot be routed.
+/// Calls the function of a source. `quarter` is a quarter of the maximum size of a log entry.
 pub(super) fn route(
     service: &dyn AnyService,
     place: &Place,
     quarter: u64,
     source: &pb::SourceCause,
     record: &NewRecord,
-) -> Result<Commands, String> {
+) -> Result<Commands, Unreadable> {
     let routes = match catch_unwind(AssertUnwindSafe(|| service.route(place, source, record))) {
-        Ok(routes) => routes.map_err(|unreadable| unreadable.0)?,
-        Err(panic) => return Err(format!("a rule panicked: {}", panic_message(&*panic))),
+        Ok(routes) => routes?,
+        Err(panic) => return Err(Unreadable(format!("a rule panicked: {}", panic_message(&*panic)))),
     };
 
     let trace = TraceContext::of_record(&record.headers).map(TraceContext::to_stored).unwrap_or_default();
@@ -90,7 +95,7 @@ pub(super) fn route(
     let bytes = inputs.iter().map(size_of_input).sum();
     let limit = if inputs.len() == 1 { largest_input(quarter) } else { quarter };
     if bytes as u64 > limit {
-        return Err(format!("routed to {} commands of {bytes} bytes: the limit is {limit}", inputs.len()));
+        return Err(Unreadable(format!("routed to {} commands of {bytes} bytes: the limit is {limit}", inputs.len())));
     }
     Ok(Commands { inputs, bytes, can_wait: routes.can_wait })
 }

@@ -45,6 +45,16 @@ impl Slice {
             });
         }
     }
+
+    fn encode(&self, first_expiry: u64) -> pb::KeySlice {
+        pb::KeySlice {
+            first_expiry,
+            last_expiry: self.last_expiry,
+            keys: self.keys,
+            first_answer: self.first_answer,
+            shares: self.shares.iter().map(|(share, keys)| pb::KeyShare { share: share.0, keys: *keys }).collect(),
+        }
+    }
 }
 
 impl KeyCounts {
@@ -80,28 +90,27 @@ impl KeyCounts {
         self.slices.values().filter_map(|slice| slice.first_answer).any(|first| first <= index)
     }
 
-    /// The keys of all shares, as of the last batch.
+    /// The number of keys of all shares, as of the last batch.
     pub(crate) fn total(&self) -> u64 {
         self.total
     }
 
-    /// The keys of a share at this age.
+    /// The number of keys of a share at this age.
     pub(crate) fn of_share(&self, share: Share, age: u64) -> u64 {
-        self.slices_of(share, age).map(|(_, count)| count).sum()
+        self.live_slices(age).filter_map(|slice| slice.shares.get(&share)).sum()
     }
 
     /// The age at which a share has fewer keys than at this one.
     pub(crate) fn next_expiry(&self, share: Share, age: u64) -> Option<u64> {
-        self.slices_of(share, age).map(|(last_expiry, _)| last_expiry).min()
+        self.live_slices(age).filter(|slice| slice.shares.contains_key(&share)).map(|slice| slice.last_expiry).min()
     }
 
-    /// The end of each slice with keys of a share, and their number.
-    fn slices_of(&self, share: Share, age: u64) -> impl Iterator<Item = (u64, u64)> {
-        let live = self.slices.values().filter(move |slice| slice.last_expiry > age);
-        live.filter_map(move |slice| Some((slice.last_expiry, *slice.shares.get(&share)?)))
+    /// The slices that have not ended at this age.
+    fn live_slices(&self, age: u64) -> impl Iterator<Item = &Slice> {
+        self.slices.values().filter(move |slice| slice.last_expiry > age)
     }
 
-    /// The keys of the share that has the most, as of the last batch.
+    /// The number of keys of the share that has the most, as of the last batch.
     pub(crate) fn largest_share(&self) -> u64 {
         let mut sums = BTreeMap::<Share, u64>::new();
         for (share, count) in self.slices.values().flat_map(|slice| &slice.shares) {
@@ -111,14 +120,7 @@ impl KeyCounts {
     }
 
     pub(super) fn encode(&self) -> Vec<pb::KeySlice> {
-        let encode = |(first_expiry, slice): (&u64, &Slice)| pb::KeySlice {
-            first_expiry: *first_expiry,
-            last_expiry: slice.last_expiry,
-            keys: slice.keys,
-            first_answer: slice.first_answer,
-            shares: slice.shares.iter().map(|(share, keys)| pb::KeyShare { share: share.0, keys: *keys }).collect(),
-        };
-        self.slices.iter().map(encode).collect()
+        self.slices.iter().map(|(first_expiry, slice)| slice.encode(*first_expiry)).collect()
     }
 
     pub(super) fn decode(stored: &[pb::KeySlice]) -> Self {

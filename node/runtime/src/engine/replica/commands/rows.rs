@@ -58,9 +58,7 @@ impl KeyRows {
 
     /// All rows that have not expired at this age, sorted.
     pub(super) fn walk(&self, age: u64) -> impl Iterator<Item = (CommandId, PastCommand)> + Send + use<> {
-        let decode =
-            |(key, value): (Bytes, Bytes)| (CommandId::from_bytes(&key[1..]).expect(VERIFIED), decode_value(value));
-        let table = self.table.as_ref().map(|table| table.range(&[OTHER_ROWS]).map(decode));
+        let table = self.table.as_ref().map(|table| table.range(&[OTHER_ROWS]).map(decode_row));
 
         let mut rows: Rows = Box::new(table.into_iter().flatten());
         for layer in self.frozen.iter().chain([&self.recent]) {
@@ -69,7 +67,7 @@ impl KeyRows {
         rows.filter(move |(_, past)| past.expires > age)
     }
 
-    /// `table` is that of the aggregates, which lose theirs in a migration. `live` is the number of rows that have not expired.
+    /// `table` is the table of the aggregates, which a migration drops. `live` is the number of rows that have not expired.
     pub(super) fn needs(&self, table: Option<&Table>, live: u64) -> OtherRows {
         let is_in_other_table = self.table.as_ref().is_some_and(|own| Some(own) != table);
         OtherRows {
@@ -120,6 +118,10 @@ fn encode_row(id: &CommandId, PastCommand { fingerprint, expires, answered }: Pa
 
     let mut row = Bytes::from(row);
     (row.split_to(key.len()), row)
+}
+
+fn decode_row((key, value): (Bytes, Bytes)) -> (CommandId, PastCommand) {
+    (CommandId::from_bytes(&key[1..]).expect(VERIFIED), decode_value(value))
 }
 
 fn decode_value(mut value: Bytes) -> PastCommand {
