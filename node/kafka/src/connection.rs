@@ -7,7 +7,7 @@
 //! The protocol has no error for a request that cannot be decoded. So the connection is closed, and the node logs why.
 use crate::{
     codec::{Code, Field, Reader, frame, messages::*},
-    context::{Context, check_in_cluster},
+    context::{Context, NoResponse, check_in_cluster},
     fetch::{self, Positions},
     groups, offsets,
     produce::{self, Outcomes},
@@ -41,7 +41,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Why a connection ends.
 enum End {
-    /// There is nothing to say about it.
+    /// The node logs nothing.
     Quietly,
     Refused {
         client: String,
@@ -88,11 +88,14 @@ async fn serve_connection(
     stranger: &Stranger,
     auto_create_partitions: u32,
 ) -> Result<(), End> {
-    check_in_cluster(stranger.log()).await.map_err(|why| End::Refused { client: String::new(), why })?;
+    check_in_cluster(stranger.log())
+        .await
+        .map_err(|error| End::Refused { client: String::new(), why: error.to_string() })?;
     let session = match stranger.must_sign_in() {
         true => timeout(RECEIVE_TIMEOUT, sign_in(&mut stream, stranger)).await.map_err(io::Error::from)??,
         false => stranger.sign_in("").await.map_err(|_| End::Quietly)?,
     };
+
     let (input, output) = tokio::io::split(stream);
     let outcomes = Outcomes::default();
     let (queue, queued) = mpsc::channel(MAX_PIPELINED);
@@ -112,7 +115,7 @@ async fn read_length(input: &mut (impl AsyncRead + Unpin), max: usize) -> Result
     }
 }
 
-/// The memory for the bytes must be counted before.
+/// The caller must have counted the memory for the bytes.
 async fn read_bytes(input: &mut (impl AsyncRead + Unpin), length: usize) -> Result<Bytes, End> {
     let mut bytes = vec![0; length];
     input.read_exact(&mut bytes).await?;
@@ -144,6 +147,7 @@ async fn sign_in(stream: &mut ClientStream, stranger: &Stranger) -> Result<Sessi
         if is_bare {
             break (None, bytes);
         }
+
         let response = match decode(&mut Reader::new(bytes, 0))? {
             (header, Request::ApiVersions(_)) => encode(&header, ApiVersionsResponse),
             (header, Request::SaslHandshake(SaslHandshake { mechanism })) => {
@@ -158,8 +162,10 @@ async fn sign_in(stream: &mut ClientStream, stranger: &Stranger) -> Result<Sessi
         };
         write(stream, &response).await?;
     };
+
     let token = message.splitn(3, |byte| *byte == 0).nth(2).and_then(|token| str::from_utf8(token).ok());
     let session = stranger.sign_in(token.unwrap_or_default()).await;
+
     let response = match (&session, &header) {
         (Ok(_), Some(header)) => encode(header, SaslAuthenticateResponse::default()),
         (Ok(_), None) => vec![0; 4],
@@ -201,12 +207,13 @@ async fn receive<'c>(
     loop {
         let length = read_length(&mut input, REQUEST_BYTES).await?;
         let read = async {
-            // Its texts are copied.
+            // Twice the length, because decoding copies the texts of a request.
             let buffer = session.memory(2 * length).await;
             Ok::<_, End>((read_bytes(&mut input, length).await?, buffer))
         };
         let (bytes, buffer) = timeout(RECEIVE_TIMEOUT, read).await.map_err(io::Error::from)??;
         let received_at = Instant::now();
+
         let mut rest = Reader::new(bytes, 0);
         let (header, request) = decode(&mut rest)?;
         let mut cx = Context { session: session.for_request(request.name()), header, auto_create_partitions };
@@ -214,6 +221,7 @@ async fn receive<'c>(
         let elements = timeout(RECEIVE_TIMEOUT, session.memory((rest.elements() + 1) * ELEMENT_BYTES))
             .await
             .map_err(io::Error::from)?;
+
         let work = match request {
             Request::Produce(request) => {
                 Work::Appends { is_awaited: request.acks != 0, response: produce::submit(&cx, outcomes, request).await }
@@ -233,8 +241,10 @@ struct Remembered {
 
 async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<Queued<'_>>) -> Result<(), End> {
     let mut remembered = Remembered::default();
-    // The last answer that came in time, and the last one to a Fetch.
-    let (mut on_time_at, mut fetched_at) = (Instant::now(), Instant::now());
+    // When the last response was ready in time, and when the last response to a Fetch was ready.
+    let mut on_time_at = Instant::now();
+    let mut fetched_at = Instant::now();
+
     while let Ok(Some(Queued { mut cx, work, received_at, memory })) = timeout(IDLE_TIMEOUT, queue.recv()).await {
         // Some clients commit on the connection on which they wait for records.
         let is_commit = matches!(work, Work::Other(Request::OffsetCommit(_)));
@@ -246,11 +256,15 @@ async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<
             // Only the end of the connection tells this producer to look for the leader again.
             Work::Appends { response, .. } => {
                 let results = response.await.topics.into_iter().flat_map(|topic| topic.partitions);
-                results.filter_map(|result| result.text).next().map_or(Ok(Vec::new()), Err)
+                results
+                    .filter_map(|result| result.text)
+                    .next()
+                    .map_or(Ok(Vec::new()), |text| Err(NoResponse::AppendFailed(text)))
             }
             Work::Other(request) => Box::pin(answer(&mut cx, &mut remembered, request)).await,
         };
-        let response = response.map_err(|why| End::of(&cx.header, &why))?;
+        let response = response.map_err(|why| End::of(&cx.header, &why.to_string()))?;
+
         cx.session.count_request(received_at.elapsed());
         if is_fetch {
             fetched_at = Instant::now();
@@ -263,20 +277,21 @@ async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<
         drop(memory);
         let memory = cx.session.try_memory(response.len());
         if memory.is_none() && response.len() > STRANGER_BYTES {
-            return Err(End::of(&cx.header, "there is no memory for its response"));
+            return Err(End::of(&cx.header, &NoResponse::NoMemory.to_string()));
         }
         write(&mut output, &response).await?;
     }
     Ok(())
 }
 
-/// The error says why there is no response.
-async fn answer(cx: &mut Context, remembered: &mut Remembered, request: Request) -> Result<Vec<u8>, String> {
-    // It may have waited for long.
-    cx.session.renew()?;
+/// Carries out a request other than Produce, and encodes its response.
+async fn answer(cx: &mut Context, remembered: &mut Remembered, request: Request) -> Result<Vec<u8>, NoResponse> {
+    // The sender's rights may have changed while the request waited in the queue.
+    cx.session.renew().map_err(NoResponse::AccessLost)?;
     if let Request::Metadata(_) | Request::FindCoordinator(_) = request {
-        check_in_cluster(cx.log()).await?;
+        check_in_cluster(cx.log()).await.map_err(NoResponse::NotInCluster)?;
     }
+
     let header = &cx.header;
     Ok(match request {
         Request::ApiVersions(_) => encode(header, ApiVersionsResponse),
@@ -302,7 +317,7 @@ async fn answer(cx: &mut Context, remembered: &mut Remembered, request: Request)
         Request::OffsetCommit(request) => encode(header, offsets::commit(cx, request).await),
         Request::OffsetFetch(request) => encode(header, offsets::fetch(cx, request).await),
         Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
-            return Err("the client has signed in already, or this node has no cluster key: then set security.protocol=PLAINTEXT".into());
+            return Err(NoResponse::UnexpectedSignIn);
         }
     })
 }

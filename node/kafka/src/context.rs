@@ -3,14 +3,14 @@ use crate::codec::{
     Code, Error,
     messages::{Broker, RequestHeader, Topic},
 };
-use corduroy_log::{Leadership, Log, LogError, NodeId, Partition, check_topic_name};
+use corduroy_log::{Leadership, Log, LogError, Member, NodeId, Partition, check_topic_name};
 use corduroy_runtime::{
     access::Right,
     groups,
     kafka_port::{RequestError, Session},
 };
 use futures::{StreamExt as _, stream};
-use std::time::Duration;
+use std::{fmt, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// Partitions of a request that are handled at once.
@@ -26,12 +26,38 @@ pub(crate) struct Context {
     pub auto_create_partitions: u32,
 }
 
+/// Why a request gets no response. The connection is closed then, and the node logs the reason.
+#[derive(Debug)]
+pub(crate) enum NoResponse {
+    /// This node is starting or cut off.
+    NotInCluster(LogError),
+    /// The sender's token is no longer valid, or this node cannot tell. The text is from [`Session::renew`].
+    AccessLost(String),
+    /// An append with `acks=0` has failed with this text.
+    AppendFailed(String),
+    NoMemory,
+    UnexpectedSignIn,
+}
+
+impl fmt::Display for NoResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            NoResponse::NotInCluster(error) => write!(f, "{error}"),
+            NoResponse::AccessLost(text) | NoResponse::AppendFailed(text) => f.write_str(text),
+            NoResponse::NoMemory => f.write_str("there is no memory for its response"),
+            NoResponse::UnexpectedSignIn => f.write_str(
+                "the client has signed in already, or this node has no cluster key: then set security.protocol=PLAINTEXT",
+            ),
+        }
+    }
+}
+
 impl Context {
     pub(crate) fn log(&self) -> &Log {
         self.session.log()
     }
 
-    /// Refuses a sender that lacks a right to a topic or to a group. Few responses could tell it which, so that is logged.
+    /// Refuses a sender that lacks a right to a topic or to a group. Few responses can name the right, so the node logs it.
     pub(crate) fn require(&self, right: Right<'_>, object: &str) -> Result<(), Error> {
         let code = if matches!(right, Right::Cursor(_)) {
             Code::GROUP_AUTHORIZATION_FAILED
@@ -79,17 +105,8 @@ impl Context {
         if self.log().list_topics().is_ok() && 2 * gone.len() < members.len() {
             members.retain(|member| !gone.contains_key(&member.address.id));
         }
-        let broker = |member: corduroy_log::Member| {
-            let (host, port) = member.kafka.rsplit_once(':')?;
-            let rack = Some(member.zone).filter(|zone| !zone.is_empty());
-            Some(Broker {
-                id: member.address.id as i32,
-                host: host.trim_matches(['[', ']']).into(),
-                port: port.parse().ok()?,
-                rack,
-            })
-        };
-        members.into_iter().filter_map(broker).collect()
+
+        members.into_iter().filter_map(to_broker).collect()
     }
 
     /// The leader of a partition, if it is known to work.
@@ -113,25 +130,37 @@ impl Context {
     }
 }
 
-/// Fails on a node that is starting or cut off. It must seem to be down: librdkafka asks the broker that it has used last, again and again.
-pub(crate) async fn check_in_cluster(log: &Log) -> Result<(), String> {
+/// `None`: the member has no Kafka port.
+fn to_broker(member: Member) -> Option<Broker> {
+    let (host, port) = member.kafka.rsplit_once(':')?;
+    let rack = Some(member.zone).filter(|zone| !zone.is_empty());
+    Some(Broker {
+        id: member.address.id as i32,
+        host: host.trim_matches(['[', ']']).into(),
+        port: port.parse().ok()?,
+        rack,
+    })
+}
+
+/// Fails on a node that is starting or cut off. Such a node must seem to be down, or librdkafka would keep asking it.
+pub(crate) async fn check_in_cluster(log: &Log) -> Result<(), LogError> {
     let deadline = Instant::now() + ELECTION_WAIT;
     while let Err(error) = log.list_topics() {
         if Instant::now() >= deadline {
             let leads = log.partitions().iter().any(|partition| partition.leader_term().is_some());
-            return if leads { Ok(()) } else { Err(error.to_string()) };
+            return if leads { Ok(()) } else { Err(error) };
         }
         sleep(ELECTION_POLL).await;
     }
     Ok(())
 }
 
-/// Checks the name of a topic, which may be one of the nodes. So later errors quote only short names.
+/// Checks the name of a topic, so that later errors quote only short names. Internal topics, which begin with `_`, are valid.
 pub(crate) fn check_name(topic: &str) -> Result<(), Error> {
     check_topic_name(topic.strip_prefix('_').unwrap_or(topic)).map_err(|error| Code::INVALID_TOPIC.because(error))
 }
 
-/// A time of a request, within bounds.
+/// Converts a duration in a request, and limits it to the range from zero to `max`.
 pub(crate) fn millis(millis: i32, max: Duration) -> Duration {
     Duration::from_millis(millis.try_into().unwrap_or(0)).min(max)
 }

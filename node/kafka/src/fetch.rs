@@ -5,7 +5,7 @@
 //! **Invariant**: an offset is past the end only if a majority confirms that. A consumer would silently skip or repeat records.
 use crate::{
     codec::{Code, Error, batch, messages::*},
-    context::{Context, arrange, flatten, for_each_partition, millis},
+    context::{Context, NoResponse, arrange, flatten, for_each_partition, millis},
 };
 use corduroy_log::{Consistency, LogError, Offset, Partition, PartitionId, Record, Timestamp};
 use corduroy_runtime::kafka_port::Memory;
@@ -16,7 +16,7 @@ use futures::{
 use std::{collections::HashMap, ops::Range, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
-/// The records of a response end after this many bytes, and those of a partition.
+/// Maximum bytes of records in a response, and in one partition of a response.
 const RESPONSE_BYTES: usize = 8 << 20;
 const PARTITION_BYTES: usize = 1 << 20;
 /// Memory that is set aside while a page is read and decoded.
@@ -30,7 +30,7 @@ const EARLIEST: i64 = -2;
 
 type Pages = BoxStream<'static, Result<Vec<Record>, LogError>>;
 
-/// Where the last fetch of a connection has ended in each partition. To go on there needs no search.
+/// Where the last fetch of a connection has ended in each partition. A fetch that continues there needs no search.
 pub(crate) type Positions = HashMap<(PartitionId, Offset), Pages>;
 
 /// A partition of a fetch.
@@ -43,7 +43,7 @@ struct Reading {
     is_full: bool,
 }
 
-/// The records of a response.
+/// The bytes of records that a response has and may have, and the memory that is counted for them.
 struct Budget {
     used: usize,
     max_bytes: usize,
@@ -76,6 +76,7 @@ impl Reading {
         {
             return Err(Code::OFFSET_OUT_OF_RANGE);
         }
+
         let pages = positions.remove(&(partition.id(), next));
         let max_bytes = (request.max_bytes.max(0) as usize).min(PARTITION_BYTES);
         Ok(Reading { partition, next, pages, max_bytes, batches: Vec::new(), is_full: false })
@@ -87,23 +88,27 @@ impl Reading {
         if self.next >= self.partition.applied_offset() {
             return Ok(());
         }
+
         self.is_full = true;
         let page_memory = match cx.session.try_memory(READ_BYTES) {
             Some(memory) if room > 0 || budget.used == 0 => memory,
             None if budget.used == 0 => cx.session.memory(READ_BYTES).await,
             _ => return Ok(()),
         };
+
         let mut pages = self.pages.take().unwrap_or_else(|| self.partition.subscribe(self.next, self.max_bytes as u64));
         let records = pages.next().await.ok_or(Code::NOT_LEADER_OR_FOLLOWER)?.map_err(read_error)?;
         let mut encoded = Vec::new();
         let count = batch::encode(&records, None, room, &mut encoded);
         drop(page_memory);
+
         let Some(memory) = cx.session.try_memory(encoded.len()).filter(|_| encoded.len() <= room || budget.used == 0)
         else {
             // Further partitions would be read in vain.
             budget.max_bytes = 0;
             return Ok(());
         };
+
         cx.session.entrance().count_read(&records[..count]);
         budget.memory.push(memory);
         budget.used += encoded.len();
@@ -113,13 +118,31 @@ impl Reading {
         self.pages = (!self.is_full).then_some(pages);
         Ok(())
     }
+
+    /// Returns the result for the partition, and remembers where the next fetch will continue.
+    fn finish(self, index: u32, positions: &mut Positions) -> FetchResult {
+        let Reading { partition, next, pages, batches, .. } = self;
+        positions.extend(pages.map(|pages| ((partition.id(), next), pages)));
+
+        let info = partition.info();
+        let start = info.start.cast_signed();
+        let end = info.end.cast_signed();
+        FetchResult {
+            index,
+            high_watermark: end,
+            last_stable: end,
+            start,
+            records: batches.into(),
+            ..Default::default()
+        }
+    }
 }
 
 pub(crate) async fn fetch(
     cx: &mut Context,
     positions: &mut Positions,
     request: Fetch,
-) -> Result<FetchResponse, String> {
+) -> Result<FetchResponse, NoResponse> {
     let deadline = Instant::now() + millis(request.max_wait_ms, MAX_WAIT);
     let asked = flatten(&request.topics);
     let mut readings = Vec::new();
@@ -127,6 +150,7 @@ pub(crate) async fn fetch(
         readings.push(Reading::begin(cx, topic, partition, positions).await);
     }
     positions.clear();
+
     let mut budget =
         Budget { used: 0, max_bytes: (request.max_bytes.max(0) as usize).min(RESPONSE_BYTES), memory: Vec::new() };
     loop {
@@ -141,6 +165,7 @@ pub(crate) async fn fetch(
         if cannot_wait || budget.used as i64 >= request.min_bytes.into() || Instant::now() >= deadline {
             break;
         }
+
         let mut arrivals = FuturesUnordered::new();
         for Reading { partition, next, .. } in readings.iter().flatten() {
             arrivals.push(partition.wait_past(*next));
@@ -150,7 +175,8 @@ pub(crate) async fn fetch(
             () = sleep_until(deadline.min(Instant::now() + CHECK_INTERVAL)) => {}
         }
         drop(arrivals);
-        cx.session.renew()?;
+
+        cx.session.renew().map_err(NoResponse::AccessLost)?;
         for (result, (topic, _)) in readings.iter_mut().zip(&asked) {
             if let Err(error) = cx.check_read(topic) {
                 *result = Err(error.code);
@@ -159,20 +185,9 @@ pub(crate) async fn fetch(
             }
         }
     }
+
     let results = readings.into_iter().zip(asked).map(|(reading, (_, &FetchPartition { index, .. }))| match reading {
-        Ok(Reading { partition, next, pages, batches, .. }) => {
-            positions.extend(pages.map(|pages| ((partition.id(), next), pages)));
-            let info = partition.info();
-            let (start, end) = (info.start.cast_signed(), info.end.cast_signed());
-            FetchResult {
-                index,
-                high_watermark: end,
-                last_stable: end,
-                start,
-                records: batches.into(),
-                ..Default::default()
-            }
-        }
+        Ok(reading) => reading.finish(index, positions),
         Err(error) => FetchResult { index, error, ..Default::default() },
     });
     Ok(FetchResponse { topics: arrange(&request.topics, results), ..Default::default() })
@@ -181,7 +196,7 @@ pub(crate) async fn fetch(
 pub(crate) async fn list_offsets(cx: &Context, request: ListOffsets) -> ListOffsetsResponse {
     let answer = |topic, &OffsetQuery { index, timestamp, .. }| async move {
         match find_offset(cx, topic, index, timestamp).await {
-            Ok(Some((offset, timestamp))) => {
+            Ok(Some(TimedOffset { offset, timestamp })) => {
                 OffsetResult { index, offset: offset.cast_signed(), timestamp, ..Default::default() }
             }
             missing => OffsetResult { index, error: missing.err().unwrap_or_default(), ..Default::default() },
@@ -190,13 +205,21 @@ pub(crate) async fn list_offsets(cx: &Context, request: ListOffsets) -> ListOffs
     ListOffsetsResponse { topics: for_each_partition(&request.topics, answer).await, ..Default::default() }
 }
 
-/// The offset for a timestamp, and the timestamp of its record.
-async fn find_offset(cx: &Context, topic: &str, index: u32, timestamp: i64) -> Result<Option<(Offset, i64)>, Code> {
+/// An offset, and the timestamp of its record.
+struct TimedOffset {
+    offset: Offset,
+    /// -1 for the start and the end of a partition.
+    timestamp: i64,
+}
+
+/// Finds the offset for a timestamp. `None`: all records are older.
+async fn find_offset(cx: &Context, topic: &str, index: u32, timestamp: i64) -> Result<Option<TimedOffset>, Code> {
     let partition = readable(cx, topic, index)?;
     if let LATEST | EARLIEST = timestamp {
         let Range { start, end } = partition.offsets(Consistency::Linearizable).await.map_err(read_error)?;
-        return Ok(Some((if timestamp == LATEST { end } else { start }, -1)));
+        return Ok(Some(TimedOffset { offset: if timestamp == LATEST { end } else { start }, timestamp: -1 }));
     }
+
     let time = Timestamp(u64::try_from(timestamp).map_err(|_| Code::UNSUPPORTED_VERSION)?.saturating_mul(1000));
     let _reading = cx.session.memory(READ_BYTES).await;
     let found = partition.offset_at(time, Consistency::Linearizable).await.map_err(|_| Code::LEADER_NOT_AVAILABLE)?;
@@ -205,5 +228,5 @@ async fn find_offset(cx: &Context, topic: &str, index: u32, timestamp: i64) -> R
         .records
         .first()
         .filter(|record| record.time >= time)
-        .map(|record| (record.offset, batch::timestamp(record))))
+        .map(|record| TimedOffset { offset: record.offset, timestamp: batch::timestamp(record) }))
 }

@@ -1,7 +1,7 @@
 //! The requests of consumer groups. Each becomes a call to the coordinator, which is repeated while it has to wait for other members.
 use crate::{
     codec::{Code, Error, Field, Reader, messages::*},
-    context::{Context, code_of},
+    context::{Context, NoResponse, code_of},
     produce::refuse_transactions,
     withheld,
 };
@@ -21,11 +21,11 @@ use corduroy_runtime::{
 use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 use tokio::time::sleep;
 
-/// Kafka's default range, and that of Corduroy's own groups below it.
+/// Kafka's default range of session timeouts, extended down to that of Corduroy's own groups.
 const SESSION_TIMEOUT_MS: RangeInclusive<u32> = 1000..=1_800_000;
 /// Pauses of a request that waits for other members.
 const POLL: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
-/// Assignors of a member. Each is compared with those of all others.
+/// Maximum number of assignors of a member. Each is compared with those of all others.
 const MAX_PROTOCOLS: usize = 16;
 
 pub(crate) fn check_group(cx: &Context, name: &str) -> Result<(), Error> {
@@ -71,6 +71,7 @@ pub(crate) async fn call(
     action: Action,
 ) -> Result<Group, Error> {
     check_group(cx, group)?;
+
     let mut call = GroupCall { group: group.into(), member: Some(member), generation, action: Some(action), id: None };
     let mut pauses = POLL;
     loop {
@@ -78,6 +79,7 @@ pub(crate) async fn call(
             Err(GroupError::Refused(Verdict::Wait)) => sleep(pauses.next_pause()).await,
             answer => return Ok(answer.map_err(|error| group_error(cx, error))?.group.unwrap_or_default()),
         }
+
         // Otherwise two processes with one instance id would replace each other in turns.
         if let Some(Action::Join(join)) = &mut call.action {
             join.is_new = false;
@@ -85,7 +87,7 @@ pub(crate) async fn call(
     }
 }
 
-/// Decodes the start of a subscription or an assignment. Those of other programs than consumers are empty.
+/// Decodes the start of a subscription or an assignment. The result is empty for members that are not consumers.
 fn peek<T: Field + Default>(bytes: &Bytes) -> T {
     Reader::new(bytes.clone(), 0).read().unwrap_or_default()
 }
@@ -100,14 +102,16 @@ pub(crate) async fn find_coordinator(cx: &Context, request: FindCoordinator) -> 
             return Err(refuse_transactions(cx));
         }
         check_visible(cx, &request.key)?;
+
         let groups = cx.session.groups();
         groups.create_topic().await.map_err(|error| Code::COORDINATOR_NOT_AVAILABLE.because(error))?;
         if cx.coordinator().is_none() {
-            // It returns when there is one.
+            // This call returns when there is a coordinator.
             drop(groups.get(&request.key).await);
         }
         cx.coordinator().ok_or_else(|| Code::COORDINATOR_NOT_AVAILABLE.because("_groups/0 has no leader"))
     };
+
     match find.await {
         Ok(Broker { id, host, port, .. }) => FindCoordinatorResponse { id, host, port, ..Default::default() },
         Err(Error { code, text }) => FindCoordinatorResponse { error: code, text: Some(text), ..Default::default() },
@@ -125,29 +129,28 @@ pub(crate) async fn join(cx: &Context, issued: &mut Option<String>, request: Joi
         protocol_type,
         protocols,
     } = request;
-    let refusal = |error, member| JoinGroupResponse { error, member, ..Default::default() };
+
     if !SESSION_TIMEOUT_MS.contains(&session_timeout_ms) {
-        return refusal(Code::INVALID_SESSION_TIMEOUT, given);
+        return refuse_join(Code::INVALID_SESSION_TIMEOUT, given);
     }
     if !(1..=MAX_PROTOCOLS).contains(&protocols.len()) {
-        return refusal(Code::INCONSISTENT_GROUP_PROTOCOL, given);
+        return refuse_join(Code::INCONSISTENT_GROUP_PROTOCOL, given);
     }
+
     // Assignors sort members by id. So, as in Kafka, the names of the clients decide who gets which partitions.
     let name = instance.as_ref().unwrap_or(&cx.header.client_id);
     let id = if given.is_empty() { format!("{name:.200}-{:016x}", rand::random::<u64>()) } else { given.clone() };
     if given.is_empty() && instance.is_none() && cx.header.version >= 4 {
-        return refusal(Code::MEMBER_ID_REQUIRED, issued.insert(id).clone());
+        return refuse_join(Code::MEMBER_ID_REQUIRED, issued.insert(id).clone());
     }
     let is_new = given.is_empty() || issued.take_if(|issued| *issued == given).is_some();
-    let topics = BTreeSet::from_iter(peek::<ConsumerSubscription>(&protocols[0].bytes).topics).into_iter();
-    let readable =
-        topics.filter(|topic| check_topic_name(topic).is_ok() && cx.session.principal().may(Right::Read(topic)));
+
     let member = Member {
         client: cx.header.client_id.clone(),
         host: cx.session.host(),
         session_timeout_ms,
         rebalance_timeout_ms: rebalance_timeout_ms.try_into().unwrap_or(session_timeout_ms),
-        subscriptions: readable.map(|topic| Subscription { topic, ..Subscription::default() }).collect(),
+        subscriptions: readable_subscriptions(cx, &protocols[0].bytes),
         // Copies, because the coordinator would keep the whole request with a part of it.
         protocols: protocols
             .into_iter()
@@ -156,25 +159,33 @@ pub(crate) async fn join(cx: &Context, issued: &mut Option<String>, request: Joi
         join_id: rand::random(),
         ..sender(id.clone(), instance)
     };
+
     match call(cx, &group, member, -1, Action::Join(ClassicJoin { protocol_type, is_new })).await {
-        Ok(Group { classic, members, .. }) => {
-            let ClassicGroup { generation, protocol, leader, .. } = classic.unwrap_or_default();
-            let describe = |member: Member| MemberMetadata {
-                metadata: metadata_for(&member, &protocol),
-                member: member.id,
-                instance: member.instance,
-            };
-            JoinGroupResponse {
-                members: members.into_iter().map(describe).collect(),
-                generation,
-                protocol,
-                leader,
-                member: id,
-                ..Default::default()
-            }
-        }
-        Err(error) => refusal(error.code, given),
+        Ok(joined) => accept_join(joined, id),
+        Err(error) => refuse_join(error.code, given),
     }
+}
+
+/// The topics in a member's metadata that the sender may read.
+fn readable_subscriptions(cx: &Context, metadata: &Bytes) -> Vec<Subscription> {
+    let topics = BTreeSet::from_iter(peek::<ConsumerSubscription>(metadata).topics).into_iter();
+    let readable =
+        topics.filter(|topic| check_topic_name(topic).is_ok() && cx.session.principal().may(Right::Read(topic)));
+    readable.map(|topic| Subscription { topic, ..Subscription::default() }).collect()
+}
+
+fn accept_join(Group { classic, members, .. }: Group, member_id: String) -> JoinGroupResponse {
+    let ClassicGroup { generation, protocol, leader, .. } = classic.unwrap_or_default();
+    let members = members.into_iter().map(|member| describe_metadata(member, &protocol)).collect();
+    JoinGroupResponse { members, generation, protocol, leader, member: member_id, ..Default::default() }
+}
+
+fn describe_metadata(member: Member, protocol: &str) -> MemberMetadata {
+    MemberMetadata { metadata: metadata_for(&member, protocol), member: member.id, instance: member.instance }
+}
+
+fn refuse_join(error: Code, member_id: String) -> JoinGroupResponse {
+    JoinGroupResponse { error, member: member_id, ..Default::default() }
 }
 
 pub(crate) async fn sync(
@@ -188,15 +199,12 @@ pub(crate) async fn sync(
             ..Default::default()
         };
     }
-    let assignment = |NamedBytes { name, bytes }| {
-        let topics = peek::<ConsumerAssignment>(&bytes).topics.into_iter();
-        let topics = topics.map(|Topic { name, partitions }| TopicPartitions { topic: name, partitions }).collect();
-        ClassicAssignment { member: name, bytes: bytes.to_vec().into(), topics, withheld: Vec::new() }
-    };
-    let sync = Action::Sync(ClassicSync { assignments: assignments.into_iter().map(assignment).collect() });
+
+    let sync = Action::Sync(ClassicSync { assignments: assignments.into_iter().map(decode_assignment).collect() });
     let member = sender(member, instance);
     let assigned = async {
         let synced = call(cx, &group, member.clone(), generation, sync).await?;
+
         let withheld = withheld::due(cx, &synced);
         let own = withheld::own_assignment(&synced).cloned().unwrap_or_default();
         let bytes = withheld::remove(own.bytes, &withheld);
@@ -206,10 +214,17 @@ pub(crate) async fn sync(
         }
         Ok(bytes)
     };
+
     match assigned.await {
         Ok(assignment) => SyncGroupResponse { assignment, ..Default::default() },
         Err(Error { code, .. }) => SyncGroupResponse { error: code, ..Default::default() },
     }
+}
+
+fn decode_assignment(NamedBytes { name, bytes }: NamedBytes) -> ClassicAssignment {
+    let topics = peek::<ConsumerAssignment>(&bytes).topics.into_iter();
+    let topics = topics.map(|Topic { name, partitions }| TopicPartitions { topic: name, partitions }).collect();
+    ClassicAssignment { member: name, bytes: bytes.to_vec().into(), topics, withheld: Vec::new() }
 }
 
 pub(crate) async fn heartbeat(
@@ -224,14 +239,14 @@ pub(crate) async fn heartbeat(
 }
 
 pub(crate) async fn leave(cx: &Context, request: LeaveGroup) -> LeaveGroupResponse {
-    let mut response = LeaveGroupResponse::default();
+    // Before version 3, a request names one member, and its response has only one error.
     let is_single = cx.header.version < 3;
-    for id in
-        request.members.into_iter().chain(is_single.then_some(MemberId { member: request.member, instance: None }))
-    {
-        match code_of(
-            call(cx, &request.group, sender(id.member.clone(), id.instance.clone()), -1, Action::Leave(true)).await,
-        ) {
+    let single = is_single.then_some(MemberId { member: request.member, instance: None });
+
+    let mut response = LeaveGroupResponse::default();
+    for id in request.members.into_iter().chain(single) {
+        let member = sender(id.member.clone(), id.instance.clone());
+        match code_of(call(cx, &request.group, member, -1, Action::Leave(true)).await) {
             error @ (Code::NONE | Code::UNKNOWN_MEMBER_ID | Code::FENCED_INSTANCE_ID) if !is_single => {
                 response.members.push(LeaveResult { id, error })
             }
@@ -246,9 +261,11 @@ pub(crate) async fn list(cx: &Context) -> ListGroupsResponse {
     if cx.coordinator().is_some_and(|broker| broker.id != cx.log().node() as i32) {
         return ListGroupsResponse::default();
     }
+
     let Ok(all) = cx.session.groups().list().await else {
         return ListGroupsResponse { error: Code::COORDINATOR_NOT_AVAILABLE, ..Default::default() };
     };
+
     let visible = all.into_iter().filter(|group| may_see(cx, &group.name));
     let groups = visible
         .map(|group| GroupListing { name: group.name, protocol_type: group.protocol_type.unwrap_or_default() })
@@ -256,7 +273,7 @@ pub(crate) async fn list(cx: &Context) -> ListGroupsResponse {
     ListGroupsResponse { groups, ..Default::default() }
 }
 
-pub(crate) async fn describe(cx: &Context, request: DescribeGroups) -> Result<DescribeGroupsResponse, String> {
+pub(crate) async fn describe(cx: &Context, request: DescribeGroups) -> Result<DescribeGroupsResponse, NoResponse> {
     let mut response = DescribeGroupsResponse::default();
     let mut memory = Vec::new();
     for name in BTreeSet::from_iter(request.names) {
@@ -271,9 +288,10 @@ pub(crate) async fn describe(cx: &Context, request: DescribeGroups) -> Result<De
             }
             Err(error) => GroupDescription { name, error: error.code, ..Default::default() },
         };
+
         let mut encoded = Vec::new();
         group.write(&mut encoded, cx.header.version);
-        memory.push(cx.session.try_memory(2 * encoded.len()).ok_or("there is no memory for its response")?);
+        memory.push(cx.session.try_memory(2 * encoded.len()).ok_or(NoResponse::NoMemory)?);
         response.groups.push(group);
     }
     Ok(response)
@@ -288,21 +306,25 @@ fn description(Group { name, classic, members, .. }: Group) -> GroupDescription 
     };
     let ClassicGroup { protocol_type, protocol, .. } = classic.unwrap_or_default();
     let protocol = if state == "Stable" { protocol } else { String::new() };
-    let describe = |member: Member| MemberDescription {
-        metadata: metadata_for(&member, &protocol),
-        member: member.id,
-        instance: member.instance,
-        client: member.client,
-        host: format!("/{}", member.host),
-        assignment: member.assignment.unwrap_or_default().bytes,
-    };
+
     GroupDescription {
-        members: members.into_iter().map(describe).collect(),
+        members: members.into_iter().map(|member| describe_member(member, &protocol)).collect(),
         name,
         state: state.into(),
         protocol_type,
         protocol,
         ..Default::default()
+    }
+}
+
+fn describe_member(member: Member, protocol: &str) -> MemberDescription {
+    MemberDescription {
+        metadata: metadata_for(&member, protocol),
+        member: member.id,
+        instance: member.instance,
+        client: member.client,
+        host: format!("/{}", member.host),
+        assignment: member.assignment.unwrap_or_default().bytes,
     }
 }
 
@@ -315,6 +337,7 @@ pub(crate) async fn delete(cx: &Context, request: DeleteGroups) -> DeleteGroupsR
             let groups = cx.session.groups();
             let group = groups.get(&name).await.map_err(|error| group_error(cx, error))?;
             group.topics.iter().try_for_each(|topic| cx.require(Right::Read(topic), &name))?;
+
             let delete = async {
                 session.entrance().check_recent()?;
                 groups.delete(&name).await

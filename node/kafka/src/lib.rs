@@ -42,7 +42,7 @@ pub struct KafkaConfig {
     pub listen: SocketAddr,
     /// The address that clients are told (`host:port`). Default: `listen`, with the host of the gRPC address if that is all interfaces.
     pub advertise: Option<String>,
-    /// Partitions of a topic that is created because a client uses it. 0: none is.
+    /// Partitions of a topic that is created because a client uses it. 0: no topic is created that way.
     pub auto_create_partitions: u32,
 }
 
@@ -53,6 +53,7 @@ impl KafkaConfig {
         let advertise = settings.public_address("kafka.advertise");
         let auto_create_partitions =
             settings.number("kafka.auto_create_partitions", settings.is_insecure().into(), 0..=1024);
+
         if let (None, Some(address)) = (listen, &advertise) {
             settings.refuse("kafka.advertise", format!("{address:?}"), "has no effect without kafka.listen");
         }

@@ -27,7 +27,7 @@ fn check_committable(cx: &Context, topic: &str) -> Result<(), Error> {
     cx.check_read(topic)
 }
 
-/// Checks the member and its generation, and returns the fence of that.
+/// Checks the member and its generation, and returns the fence of that generation.
 async fn fence(cx: &Context, request: &OffsetCommit, topics: Vec<String>, above: u64) -> Result<u64, Error> {
     let member = sender(request.member.clone(), request.instance.clone());
     Ok(call(cx, &request.group, member, request.generation, Action::Commit(FenceRequest { topics, above }))
@@ -38,7 +38,9 @@ async fn fence(cx: &Context, request: &OffsetCommit, topics: Vec<String>, above:
 pub(crate) async fn commit(cx: &Context, request: OffsetCommit) -> OffsetCommitResponse {
     let names = request.topics.iter().map(|topic| topic.name.clone());
     let topics = names.filter(|name| check_committable(cx, name).is_ok() && cx.log().topic(name).is_some()).collect();
-    let (request, fence) = (&request, &fence(cx, &request, topics, 0).await);
+    let request = &request;
+    let fence = &fence(cx, request, topics, 0).await;
+
     let answer = |topic, partition| async move {
         let error = match fence {
             Ok(fence) => code_of(commit_one(cx, request, topic, partition, *fence).await),
@@ -75,6 +77,7 @@ async fn commit_one(
         }
         committed => committed,
     };
+
     committed.map(drop).map_err(|error| match error {
         RequestError::Denied(denied) => cx.logged(Code::GROUP_AUTHORIZATION_FAILED.because(denied)),
         RequestError::Log(error @ (LogError::UnknownTopic(_) | LogError::PartitionOutOfRange { .. })) => error.into(),
@@ -93,40 +96,53 @@ pub(crate) async fn fetch(cx: &Context, OffsetFetch { group, topics }: OffsetFet
         },
         (topics, checked) => (topics.unwrap_or_default(), checked.err().map(|error| error.code)),
     };
+
     // An answer can be a thousand times as large as its question.
-    let mut seen = BTreeMap::<_, BTreeSet<_>>::new();
-    for topic in &mut asked {
-        let seen = seen.entry(topic.name.clone()).or_default();
-        topic.partitions.retain(|index| seen.insert(*index));
-    }
+    remove_duplicates(&mut asked);
     let _memory = cx.session.memory(flatten(&asked).len() * METADATA_BYTES).await;
+
     let group = &group;
     let answer = |topic, &index| async move {
         let found = match refusal {
             Some(code) => Err(code),
             None => cursor(cx, group, topic, index).await.map_err(|error| error.code),
         };
-        match found {
-            Ok(Some(Cursor { offset, metadata, .. })) => CommittedOffset {
-                index,
-                offset: offset.cast_signed(),
-                metadata: metadata.to_string(),
-                ..Default::default()
-            },
-            missing => CommittedOffset { index, error: missing.err().unwrap_or_default(), ..Default::default() },
-        }
+        to_committed_offset(index, found)
     };
     let mut topics = for_each_partition(&asked, answer).await;
+
     // From version 2 on, clients look for these codes only in the response as a whole.
     let mut errors = topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error);
     let error = refusal
         .or(errors.find(|code| [Code::COORDINATOR_LOAD_IN_PROGRESS, Code::NOT_COORDINATOR].contains(code)))
         .unwrap_or_default();
+
     if is_all {
         topics.iter_mut().for_each(|topic| topic.partitions.retain(|partition| partition.offset >= 0));
         topics.retain(|topic| !topic.partitions.is_empty());
     }
     OffsetFetchResponse { topics, error, ..Default::default() }
+}
+
+/// Keeps only the first mention of each partition.
+fn remove_duplicates(topics: &mut [Topic<u32>]) {
+    let mut seen = BTreeMap::<_, BTreeSet<_>>::new();
+    for topic in topics {
+        let seen = seen.entry(topic.name.clone()).or_default();
+        topic.partitions.retain(|index| seen.insert(*index));
+    }
+}
+
+fn to_committed_offset(index: u32, found: Result<Option<Cursor>, Code>) -> CommittedOffset {
+    match found {
+        Ok(Some(Cursor { offset, metadata, .. })) => CommittedOffset {
+            index,
+            offset: offset.cast_signed(),
+            metadata: metadata.to_string(),
+            ..Default::default()
+        },
+        missing => CommittedOffset { index, error: missing.err().unwrap_or_default(), ..Default::default() },
+    }
 }
 
 /// All partitions in which a group may have offsets that the sender may see.
@@ -143,6 +159,7 @@ async fn partitions_of(cx: &Context, group: &str) -> Result<Vec<Topic<u32>>, Err
 
 async fn cursor(cx: &Context, group: &str, topic: &str, index: u32) -> Result<Option<Cursor>, Error> {
     cx.check_read(topic)?;
+
     let read = async {
         if let Err(LogError::UnknownTopic(_)) = cx.log().leadership(topic, index) {
             cx.session.find_topic(topic).await?;

@@ -87,6 +87,7 @@ impl Outcomes {
         if has_failed && self.last(topic, index, producer).is_some_and(|last| last.blocks(producer)) {
             return;
         }
+
         let mut outcomes = self.lock();
         if outcomes.len() >= MAX_PARTITIONS {
             outcomes.clear();
@@ -106,6 +107,7 @@ pub(crate) async fn submit<'c>(
     let deadline = Instant::now() + millis(request.timeout_ms, MAX_TIMEOUT).max(MIN_TIMEOUT);
     let mut may_pipeline = true;
     let mut submitted = Vec::new();
+
     for (topic, partition) in flatten(&request.topics) {
         let allowed = check(cx, &request, topic);
         let producer = batch::producer(&partition.records).filter(|_| allowed.is_ok());
@@ -121,6 +123,7 @@ pub(crate) async fn submit<'c>(
             }
             Err(error) => Err(error),
         };
+
         may_pipeline &= producer.is_none() || (ack.is_ok() && last.is_some_and(|last| last.failed_at.is_none()));
         submitted.push(async move {
             match ack {
@@ -129,23 +132,27 @@ pub(crate) async fn submit<'c>(
             }
         });
     }
+
     let response = async move {
         let mut results = Vec::new();
         for ((producer, ack), (topic, &ProducePartition { index, .. })) in
             join_all(submitted).await.into_iter().zip(flatten(&request.topics))
         {
-            let result = match ack {
-                Ok(ack) => ProduceResult { index, offset: ack.first_offset.cast_signed(), ..Default::default() },
-                Err(Error { code, text }) => {
-                    ProduceResult { index, error: code, text: Some(text), ..Default::default() }
-                }
-            };
+            let result = to_result(index, ack);
             producer.inspect(|producer| outcomes.record(topic, index, *producer, result.error));
             results.push(result);
         }
         ProduceResponse { topics: arrange(&request.topics, results), ..Default::default() }
     };
+
     if may_pipeline { Box::pin(response) } else { Box::pin(std::future::ready(response.await)) }
+}
+
+fn to_result(index: u32, ack: Result<Ack, Error>) -> ProduceResult {
+    match ack {
+        Ok(ack) => ProduceResult { index, offset: ack.first_offset.cast_signed(), ..Default::default() },
+        Err(Error { code, text }) => ProduceResult { index, error: code, text: Some(text), ..Default::default() },
+    }
 }
 
 fn check(cx: &Context, request: &Produce, topic: &str) -> Result<(), Error> {
@@ -166,12 +173,15 @@ async fn submit_batch(
     deadline: Instant,
 ) -> Result<PendingAck, Error> {
     let partition = cx.led_partition(topic, request.index)?;
-    let (bytes, limit) = (request.records.clone(), cx.log().limits().batch_bytes as usize);
+
+    let bytes = request.records.clone();
+    let limit = cx.log().limits().batch_bytes as usize;
     let memory = timeout_at(deadline, cx.session.memory(batch::decoding_bytes(&bytes, limit)))
         .await
         .ok()
         .filter(|_| Instant::now() < deadline);
     let memory = memory.ok_or_else(|| Code::REQUEST_TIMED_OUT.because("the node is busy"))?;
+
     let is_costly = batch::is_costly(&bytes);
     let decode = move || (batch::decode(bytes, limit), memory);
     let (decoded, _memory) = match is_costly {
@@ -179,14 +189,8 @@ async fn submit_batch(
         false => decode(),
     };
     let (producer, records) = decoded.map_err(|error| cx.logged(error))?;
-    let stamp = |Producer { id, epoch, sequence }| ProducerStamp {
-        producer: cx.session.principal().producer_id(&id.to_be_bytes()),
-        epoch: epoch as u32,
-        sequence: sequence as u64,
-        wraps: true,
-    };
-    let options = AppendOptions { producer: producer.map(stamp), expect: None };
 
+    let options = AppendOptions { producer: producer.map(|producer| to_stamp(cx, producer)), expect: None };
     let may_overtake = |stamp: ProducerStamp| stamp.sequence > 0 && !partition.knows_producer(&stamp.producer);
     if !is_repeated && options.producer.is_some_and(may_overtake) {
         return Err(refuse_early_batch());
@@ -202,6 +206,15 @@ async fn submit_batch(
             Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline => sleep(retry_after).await,
             ack => return Ok(Box::pin(ack?.map_err(translate))),
         }
+    }
+}
+
+fn to_stamp(cx: &Context, Producer { id, epoch, sequence }: Producer) -> ProducerStamp {
+    ProducerStamp {
+        producer: cx.session.principal().producer_id(&id.to_be_bytes()),
+        epoch: epoch as u32,
+        sequence: sequence as u64,
+        wraps: true,
     }
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn own_assignment(answer: &Group) -> Option<&ClassicAssignment> {
     answer.members.first()?.assignment.as_ref()
 }
 
-/// The partitions that must be withheld from that member now.
+/// The partitions that must be withheld now from the member that got this answer.
 pub(crate) fn due(cx: &Context, answer: &Group) -> Vec<TopicPartitions> {
     let is_plain = answer
         .classic
@@ -25,14 +25,17 @@ pub(crate) fn due(cx: &Context, answer: &Group) -> Vec<TopicPartitions> {
         .is_some_and(|group| group.protocol_type == "consumer" && PLAIN_ASSIGNORS.contains(&&*group.protocol));
     let Some(assignment) = own_assignment(answer).filter(|_| is_plain) else { return Vec::new() };
 
-    let lost_of = |TopicPartitions { topic, partitions }: &TopicPartitions| {
-        let lost = partitions.iter().copied().filter(|index| cx.lacks_majority(topic, *index));
-        TopicPartitions { topic: topic.clone(), partitions: lost.collect() }
-    };
-    assignment.topics.iter().map(lost_of).filter(|lost| !lost.partitions.is_empty()).collect()
+    let lost = assignment.topics.iter().map(|assigned| without_majority(cx, assigned));
+    lost.filter(|lost| !lost.partitions.is_empty()).collect()
 }
 
-/// Whether that member must get another assignment.
+/// Those of the given partitions that have no majority.
+fn without_majority(cx: &Context, TopicPartitions { topic, partitions }: &TopicPartitions) -> TopicPartitions {
+    let lost = partitions.iter().copied().filter(|index| cx.lacks_majority(topic, *index));
+    TopicPartitions { topic: topic.clone(), partitions: lost.collect() }
+}
+
+/// Whether the member that got this answer must get another assignment.
 pub(crate) fn has_changed(cx: &Context, answer: &Group) -> bool {
     own_assignment(answer).is_some_and(|own| own.withheld != due(cx, answer))
 }
@@ -43,6 +46,7 @@ pub(crate) fn remove(encoded: Bytes, withheld: &[TopicPartitions]) -> Bytes {
     let Some(mut assignment) = reader.read::<ConsumerAssignment>().ok().filter(|_| !withheld.is_empty()) else {
         return encoded;
     };
+
     for topic in &mut assignment.topics {
         let of_topic = || withheld.iter().filter(|withheld| withheld.topic == topic.name);
         topic.partitions.retain(|index| !of_topic().any(|withheld| withheld.partitions.contains(index)));

@@ -38,8 +38,10 @@ pub(crate) fn build_id() -> u64 {
 fn hash_executable() -> io::Result<u64> {
     /// Type and owner of the ELF note in which the linker has put a hash of the whole file.
     const BUILD_ID_NOTE: &[u8] = b"\x03\0\0\0GNU\0";
-    // The first one works even if the file was replaced meanwhile.
+
+    // `/proc/self/exe` works even if the file was replaced meanwhile.
     let mut file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))?;
+
     let mut bytes = vec![0; 4096];
     file.read_exact(&mut bytes)?;
     if !bytes.windows(BUILD_ID_NOTE.len()).any(|bytes| bytes == BUILD_ID_NOTE) {

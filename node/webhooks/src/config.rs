@@ -33,16 +33,12 @@ pub(crate) struct WebhookConfig {
 
 impl WebhookConfig {
     pub(crate) fn read(reader: &mut SettingsReader, formats: Vec<BodyFormat>) -> Self {
-        // `*` is allowed only as the first label: elsewhere it would allow more than expected, or nothing.
-        let is_host = |target: &String| {
-            let host = target.strip_prefix("*.").unwrap_or(target);
-            !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.:[]".contains(&byte))
-        };
         let targets = reader.names("webhook.targets", Vec::new());
-        if let Some(target) = targets.iter().find(|target| !is_host(target)) {
+        if let Some(target) = targets.iter().find(|target| !is_host_pattern(target)) {
             let problem = "must be a host such as \"hooks.example.com\", \"*.example.com\" or \"10.0.0.7:8080\"";
             reader.refuse("webhook.targets", format!("{target:?}"), problem);
         }
+
         WebhookConfig {
             timeout: reader.time(
                 "webhook.timeout",
@@ -59,26 +55,35 @@ impl WebhookConfig {
     }
 }
 
+/// Whether a target is valid. `*` is allowed only as the first label: elsewhere it would allow more than expected, or nothing.
+fn is_host_pattern(target: &str) -> bool {
+    let host = target.strip_prefix("*.").unwrap_or(target);
+    !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.:[]".contains(&byte))
+}
+
 /// Reads a setting with secrets such as `main=whsec_...`. An error names the position of the wrong one, and does not show it.
 pub fn read_secrets(reader: &mut SettingsReader, key: &str) -> Secrets {
-    let mut names = BTreeSet::new();
-    let mut parse = |text: &String| {
-        let (name, secret) = text.split_once('=').ok_or("must be a name and a secret such as \"main=whsec_...\"")?;
-        let name = name.trim().to_owned();
-        if name.is_empty() || !names.insert(name.clone()) {
-            return Err("must have a unique name");
-        }
-        Ok((name, Secret::parse(secret.trim())?))
-    };
     let texts = reader.secrets(key);
+
+    let mut names = BTreeSet::new();
     let mut secrets = Vec::new();
     for (text, number) in texts.iter().zip(1..) {
-        match parse(text) {
+        match parse_secret(text, &mut names) {
             Ok(secret) => secrets.push(secret),
             Err(problem) => reader.refuse(key, format!("number {number}"), problem),
         }
     }
     secrets.into_iter().collect()
+}
+
+/// Parses `NAME=SECRET`. `names` has the names before this one, and gets this one, too.
+fn parse_secret(text: &str, names: &mut BTreeSet<String>) -> Result<(String, Secret), &'static str> {
+    let (name, secret) = text.split_once('=').ok_or("must be a name and a secret such as \"main=whsec_...\"")?;
+    let name = name.trim().to_owned();
+    if name.is_empty() || !names.insert(name.clone()) {
+        return Err("must have a unique name");
+    }
+    Ok((name, Secret::parse(secret.trim())?))
 }
 
 /// The certificate authorities in a PEM file.
@@ -96,6 +101,7 @@ fn read_authorities(file: &Path) -> Result<Vec<CertificateDer<'static>>, String>
     if found.is_empty() {
         return Err("has no certificate in PEM (-----BEGIN CERTIFICATE-----)".into());
     }
+
     for (certificate, number) in found.iter().zip(1..) {
         let added = RootCertStore::empty().add(certificate.clone());
         added.map_err(|error| format!("certificate {number} is not valid for an authority: {error}"))?;

@@ -210,13 +210,15 @@ fn pending(group: pb::Group) -> impl Iterator<Item = PendingCall> {
     })
 }
 
-/// A URL for the audit log. Its query may have a secret.
+/// A URL for the audit log, without its query, which may have a secret.
 fn without_query(url: &str) -> &str {
     url.split('?').next().unwrap_or_default()
 }
 
 fn check_url(url: &str, config: &WebhookConfig) -> Result<(), Problem> {
-    target::check(url, &config.targets, config.loopback).map(drop).map_err(|why| Problem::rule("url", why))
+    target::check(url, &config.targets, config.loopback)
+        .map(drop)
+        .map_err(|error| Problem::rule("url", error.to_string()))
 }
 
 fn check_secrets(secrets: &[String], config: &WebhookConfig) -> Result<(), Problem> {
@@ -234,6 +236,7 @@ fn check_secrets(secrets: &[String], config: &WebhookConfig) -> Result<(), Probl
 fn check_filter(webhooks: &Caller<Webhook>, wanted: &pb::Subscription) -> Result<(), Problem> {
     let services = wanted.topics.iter().filter(|topic| webhooks.services().names().contains(&topic.as_str()));
     let known: Vec<Vec<String>> = services.map(|topic| webhooks.services().decoder(topic).event_names()).collect();
+
     for (at, name) in wanted.types.iter().enumerate() {
         let wrong = |why: String| Err(Problem::rule(&format!("filter.types[{at}]"), why));
         // A service need not list the names of its events.
@@ -244,6 +247,7 @@ fn check_filter(webhooks: &Caller<Webhook>, wanted: &pb::Subscription) -> Result
             return wrong("duplicate value".into());
         }
     }
+
     match &wanted.key {
         Some(key) if key.len() > MAX_KEY => {
             Err(Problem::rule("filter.key", format!("expected at most {MAX_KEY} bytes")))
@@ -302,6 +306,7 @@ async fn subscribe(
     if wanted.format == CLOUD_EVENTS {
         wanted.format.clear();
     }
+
     check_url(&wanted.url, config)?;
     check_secrets(&wanted.secrets, config)?;
     check_format(&wanted, config)?;
@@ -333,6 +338,7 @@ async fn cursors(
         if topics[..at].contains(name) {
             return Err(Problem::rule(&format!("topics[{at}]"), "duplicate value"));
         }
+
         webhooks.require(Right::Read(name))?;
         let topic = log.find_topic(name).map_err(|error| corduroy::streams::of_topic(name, &error))?;
         partitions.extend((0..topic.partitions.len() as u32).map(|partition| (name, topic.id, partition)));

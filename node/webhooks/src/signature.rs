@@ -111,10 +111,12 @@ impl Secrets {
         let (Some(id), Some(timestamp), Some(signatures)) = (header(ID), header(TIMESTAMP), header(SIGNATURE)) else {
             return Err(SignatureError::Unsigned);
         };
+
         let sent: u64 = timestamp.parse().map_err(|_| SignatureError::Unsigned)?;
         if sent.abs_diff(now) > TOLERANCE.as_secs() {
             return Err(SignatureError::Stale);
         }
+
         let mut known = self.0.iter();
         let issuer = known.find(|(_, secret)| secret.has_signed(signatures, id, timestamp, body));
         issuer.map(|(name, _)| name.as_str()).ok_or(SignatureError::Unknown)

@@ -9,10 +9,10 @@ const LENGTH_END: usize = 12;
 const MAGIC: usize = 16;
 const CRC_END: usize = 21;
 pub(super) const HEADER_BYTES: usize = 61;
-/// Bits of its attributes.
+/// Bits of [`BatchHeader::attributes`].
 const COMPRESSION: u8 = 0x07;
 const TRANSACTIONAL_OR_CONTROL: i16 = 0x30;
-/// Records and headers of a batch together. An empty one takes 2 to 7 bytes there, and up to [`ELEMENT_BYTES`] when it is decoded.
+/// Limit on the records and headers of a batch together. An empty one takes 2 to 7 bytes encoded, and up to [`ELEMENT_BYTES`] decoded.
 const MAX_ELEMENTS: usize = 200_000;
 const ELEMENT_BYTES: usize = 2 * size_of::<NewRecord>();
 /// The largest window of zstd, which its level 19 uses. The buffers of the other decoders are no larger than two of these.
@@ -55,57 +55,60 @@ pub fn is_costly(batch: &[u8]) -> bool {
 
 /// Decodes exactly one batch, whose records have at most `limit` bytes when they are unpacked.
 pub fn decode(batch: Bytes, limit: usize) -> Result<(Option<Producer>, Vec<NewRecord>), Error> {
-    let invalid = |why: &str| Code::INVALID_RECORD.because(format!("invalid batch: {why}"));
     if batch.get(MAGIC).is_some_and(|magic| *magic != 2) {
         return Err(Code::UNSUPPORTED_FOR_MESSAGE_FORMAT.because("records need the format of Kafka 0.11 or later"));
     }
-    let header: BatchHeader = Reader::new(batch.clone(), 0).read().map_err(invalid)?;
+
+    let header: BatchHeader = Reader::new(batch.clone(), 0).read().map_err(invalid_batch)?;
     if header.length as usize != batch.len() - LENGTH_END {
-        return Err(invalid("a request must have exactly one batch for each partition"));
+        return Err(invalid_batch("a request must have exactly one batch for each partition"));
     }
     if header.crc != crc32c::crc32c(&batch[CRC_END..]) {
         return Err(Code::CORRUPT_MESSAGE.because("the batch has a wrong checksum"));
     }
     if header.attributes & TRANSACTIONAL_OR_CONTROL != 0 {
-        return Err(invalid(NO_TRANSACTIONS));
+        return Err(invalid_batch(NO_TRANSACTIONS));
     }
     let BatchHeader { producer: id, epoch, sequence, count, .. } = header;
     if count < 1 || header.last_offset_delta != count - 1 || (id >= 0 && (epoch < 0 || sequence < 0)) {
-        return Err(invalid("its count, epoch or sequence is wrong"));
+        return Err(invalid_batch("its count, epoch or sequence is wrong"));
     }
-    let bytes =
-        unpack(compression(&batch), batch.slice(HEADER_BYTES..), limit).map_err(|error| invalid(&error.to_string()))?;
-    let too_large = || {
-        Code::MESSAGE_TOO_LARGE
-            .because(format!("the batch has more than {limit} bytes when it is unpacked (limits.batch)"))
+
+    let bytes = unpack(compression(&batch), batch.slice(HEADER_BYTES..), limit)
+        .map_err(|error| invalid_batch(&error.to_string()))?;
+    let Some(bytes) = bytes else {
+        let text = format!("the batch has more than {limit} bytes when it is unpacked (limits.batch)");
+        return Err(Code::MESSAGE_TOO_LARGE.because(text));
     };
-    let mut rest = Reader { bytes: bytes.ok_or_else(too_large)?, version: 0, elements_left: MAX_ELEMENTS };
+
+    let mut rest = Reader { bytes, version: 0, elements_left: MAX_ELEMENTS };
     let mut records = Vec::new();
     for delta in 0..count {
-        records.push(rest.record(delta, header.first_time).map_err(invalid)?);
+        records.push(rest.record(delta, header.first_time).map_err(invalid_batch)?);
     }
+
     match rest.bytes.is_empty() {
         true => Ok(((id >= 0).then_some(Producer { id, epoch, sequence }), records)),
-        false => Err(invalid("bytes follow its last record")),
+        false => Err(invalid_batch("bytes follow its last record")),
     }
+}
+
+fn invalid_batch(why: &str) -> Error {
+    Code::INVALID_RECORD.because(format!("invalid batch: {why}"))
 }
 
 /// `None`: the result has more than `limit` bytes.
 fn unpack(compression: u8, packed: Bytes, limit: usize) -> io::Result<Option<Bytes>> {
-    let read = |decoder: &mut dyn Read| {
-        let mut bytes = Vec::new();
-        decoder.take(limit as u64 + 1).read_to_end(&mut bytes).map(|_| Bytes::from(bytes))
-    };
     let mut unread = &packed[..];
     let bytes = match compression {
         0 => return Ok((packed.len() <= limit).then_some(packed)),
-        1 => read(&mut flate2::bufread::MultiGzDecoder::new(&mut unread))?,
+        1 => read_past_limit(&mut flate2::bufread::MultiGzDecoder::new(&mut unread), limit)?,
         2 => return unpack_snappy(packed, limit),
-        3 => read(&mut lz4_flex::frame::FrameDecoder::new(&mut unread))?,
+        3 => read_past_limit(&mut lz4_flex::frame::FrameDecoder::new(&mut unread), limit)?,
         4 => {
             let decoder =
                 ruzstd::decoding::StreamingDecoder::new_with_max_window_size(&mut unread, WINDOW_BYTES as u64);
-            read(&mut decoder.map_err(io::Error::other)?)?
+            read_past_limit(&mut decoder.map_err(io::Error::other)?, limit)?
         }
         _ => return Err(io::Error::other("unknown compression")),
     };
@@ -116,10 +119,17 @@ fn unpack(compression: u8, packed: Bytes, limit: usize) -> io::Result<Option<Byt
     if unread.is_empty() { Ok(Some(bytes)) } else { Err(io::Error::other("bytes follow its compressed records")) }
 }
 
+/// Reads at most one byte more than `limit`, which is enough to tell that the limit is exceeded.
+fn read_past_limit(decoder: &mut dyn Read, limit: usize) -> io::Result<Bytes> {
+    let mut bytes = Vec::new();
+    decoder.take(limit as u64 + 1).read_to_end(&mut bytes).map(|_| Bytes::from(bytes))
+}
+
 fn unpack_snappy(packed: Bytes, limit: usize) -> io::Result<Option<Bytes>> {
     let has_blocks = packed.starts_with(XERIAL);
     let mut rest = Reader::new(packed, 0);
     rest.take(if has_blocks { 16 } else { 0 }).map_err(io::Error::other)?;
+
     let mut bytes = Vec::new();
     while !rest.bytes.is_empty() {
         let block: Bytes =
@@ -129,6 +139,7 @@ fn unpack_snappy(packed: Bytes, limit: usize) -> io::Result<Option<Bytes>> {
         if length > limit - start {
             return Ok(None);
         }
+
         bytes.resize(start + length, 0);
         snap::raw::Decoder::new().decompress(&block, &mut bytes[start..])?;
     }
@@ -161,8 +172,10 @@ impl Reader {
         if self.varint()? != i64::from(offset_delta) {
             return Err("the offsets of its records have gaps");
         }
+
         let key = self.nullable()?;
         let value = self.nullable()?;
+
         let count = usize::try_from(self.varint()?).ok().filter(|count| *count < self.elements_left);
         let count = count.ok_or("it has more than 200000 records and headers")?;
         self.elements_left -= count + 1;
@@ -175,6 +188,7 @@ impl Reader {
             let value = self.nullable()?;
             headers.push(Header { name, null_value: value.is_none(), value: value.unwrap_or_default() });
         }
+
         if length != (before - self.bytes.len()) as i64 {
             return Err("a record has a wrong length");
         }
@@ -222,36 +236,47 @@ pub fn encode(records: &[Record], producer: Option<Producer>, max_bytes: usize, 
         sequence,
         ..BatchHeader::default()
     };
+
     let start = to.len();
     to.put_bytes(0, HEADER_BYTES);
+
     let mut part = Vec::new();
     for record in records {
         part.clear();
-        part.push(0);
-        put_varint(&mut part, timestamp(record).wrapping_sub(first_time));
-        put_varint(&mut part, header.count.into());
-        put_nullable(&mut part, record.key.as_deref());
-        put_nullable(&mut part, (!record.null_value).then_some(&record.value));
-        put_varint(&mut part, record.headers.len() as i64);
-        for Header { name, value, null_value } in &record.headers {
-            put_nullable(&mut part, Some(name.as_bytes()));
-            put_nullable(&mut part, (!null_value).then_some(value));
-        }
+        put_record(&mut part, record, header.count, first_time);
         let end = to.len();
         put_nullable(to, Some(&part));
         if header.count > 0 && to.len() - start > max_bytes {
             to.truncate(end);
             break;
         }
+
         header.last_offset_delta = header.count;
         header.count += 1;
         header.max_time = header.max_time.max(timestamp(record));
     }
+
     part.clear();
     header.write(&mut part, 0);
     to[start..start + HEADER_BYTES].copy_from_slice(&part);
     seal(&mut to[start..]);
     header.count as usize
+}
+
+/// Appends a record without its length.
+fn put_record(to: &mut Vec<u8>, record: &Record, offset_delta: i32, first_time: i64) {
+    // The attributes.
+    to.push(0);
+    put_varint(to, timestamp(record).wrapping_sub(first_time));
+    put_varint(to, offset_delta.into());
+    put_nullable(to, record.key.as_deref());
+    put_nullable(to, (!record.null_value).then_some(&record.value));
+
+    put_varint(to, record.headers.len() as i64);
+    for Header { name, value, null_value } in &record.headers {
+        put_nullable(to, Some(name.as_bytes()));
+        put_nullable(to, (!null_value).then_some(value));
+    }
 }
 
 /// Sets the length and the checksum of a batch.

@@ -64,7 +64,7 @@ macro_rules! apis {
                 from.version = header.version;
                 match header.key {
                     $($key if $versions.contains(&header.version) => from.read().map(Request::$name),)*
-                    // Its answer says which versions there are.
+                    // Any version of this request gets a response, which lists the supported versions.
                     ApiVersions::KEY => Ok(Request::ApiVersions(ApiVersions {})),
                     _ => Err("this port does not have that API or version"),
                 }
@@ -104,7 +104,7 @@ apis! {
     42 DeleteGroups [0..=1] DeleteGroupsResponse,
 }
 
-/// Most messages have a list of these.
+/// A topic with one element for each of its partitions. Most messages have a list of topics.
 #[derive(Debug)]
 pub struct Topic<P> {
     pub name: String,
@@ -134,6 +134,7 @@ impl Field for ApiVersionsResponse {
             if (0..=3).contains(&version) { (Code::NONE, version) } else { (Code::UNSUPPORTED_VERSION, 0) };
         // A flexible version has shorter lengths, and a number of tagged fields after each struct.
         let no_tags = (version == 3).then_some(0);
+
         error.write(to, version);
         match no_tags {
             Some(_) => to.push(APIS.len() as u8 + 1),
@@ -143,6 +144,7 @@ impl Field for ApiVersionsResponse {
             [key, versions.start(), versions.end()].iter().for_each(|number| number.write(to, version));
             to.extend(no_tags);
         }
+
         if version > 0 {
             // The throttle time.
             0_i32.write(to, version);

@@ -130,11 +130,12 @@ pub trait Field: Sized {
     fn write(&self, to: &mut Vec<u8>, version: i16);
 }
 
-/// Encodes a message after its length and its header. That of a response is its correlation id.
+/// Encodes a message after its length and its header. The header of a response is its correlation id.
 pub fn frame(header: &impl Field, message: &impl Field, version: i16) -> Vec<u8> {
     let mut frame = vec![0; 4];
     header.write(&mut frame, version);
     message.write(&mut frame, version);
+
     let length = frame.len() as u32 - 4;
     frame[..4].copy_from_slice(&length.to_be_bytes());
     frame
@@ -227,6 +228,7 @@ impl<T: Field> Field for Option<Vec<T>> {
         let Ok(count) = usize::try_from(i32::read(from)?) else { return Ok(None) };
         from.elements_left =
             from.elements_left.checked_sub(count).ok_or("it has more than 20000 topics and partitions")?;
+
         let mut elements = Vec::new();
         for _ in 0..count {
             elements.push(from.read()?);
@@ -247,6 +249,7 @@ pub fn fuzz(data: &[u8]) {
     let mut request = reader();
     drop(request.read().and_then(|header: RequestHeader| Request::read(&header, &mut request)));
     drop((reader().read::<ConsumerSubscription>(), reader().read::<ConsumerAssignment>()));
+
     // A fuzzer would not find the checksum.
     let mut sealed = data.to_vec();
     batch::seal(&mut sealed);
@@ -255,6 +258,7 @@ pub fn fuzz(data: &[u8]) {
             (0..).zip(&records).map(|(offset, record)| record.clone().at(offset, corduroy_proto::Timestamp(0)));
         let mut encoded = Vec::new();
         batch::encode(&Vec::from_iter(stored), producer, usize::MAX, &mut encoded);
+
         let timed = records
             .into_iter()
             .map(|record| corduroy_proto::NewRecord { event_time_ms: record.event_time_ms.or(Some(0)), ..record });

@@ -9,7 +9,7 @@ use super::{
 const CHOSEN: &str = "127.0.0.1:0";
 
 impl SettingsReader {
-    /// The members that this node asks to join them. `None`: it is in the list of nodes.
+    /// The members through which this node joins a cluster. `None`: this node is in the list of nodes.
     pub(super) fn join(&self) -> Result<Option<JoinConfig>, ConfigError> {
         // Variables without a value are empty.
         let contacts: Vec<String> =
@@ -20,6 +20,7 @@ impl SettingsReader {
                 "is only for a node that joins a running cluster: set join (--join), too, or omit this setting";
             return own.map_or(Ok(None), |address| Err(self.wrong("address", format!("{address:?}"), problem)));
         }
+
         if let Some(id) = self.flags.node_id.filter(|id| *id != 0) {
             let problem = "a node that joins a running cluster (--join) gets its id from there: omit this setting";
             return Err(self.wrong("node_id", id, problem));
@@ -32,6 +33,7 @@ impl SettingsReader {
                 "a node that joins a running cluster (--join) gets the list from there: omit --peers",
             ));
         }
+
         for contact in &contacts {
             self.check_address("join", contact)?;
         }
@@ -47,13 +49,14 @@ impl SettingsReader {
         NodeEntry { id: 0, peer: self.flags.address.clone().unwrap_or_default(), grpc, http, admin, services: None }
     }
 
-    /// Where a node listens that joins. Port 0: it chooses one then.
+    /// The addresses on which a joining node listens. Port 0: the node chooses a port when it joins.
     pub(super) fn listen_newcomer(&self, own: &NodeEntry, join: &JoinConfig) -> Result<Listen, ConfigError> {
         let reached = if own.peer.is_empty() { &join.contacts[0] } else { &own.peer };
         if self.is_insecure() || is_loopback(reached) {
             let peer = if own.peer.is_empty() { CHOSEN } else { &own.peer };
             return self.listen_or([CHOSEN, CHOSEN, peer, CHOSEN].map(str::to_owned));
         }
+
         let all = all_interfaces(reached);
         let peer = split_address(&own.peer).map_or(PEER_PORT, |(_, port)| port);
         self.listen_or([HTTP_PORT, GRPC_PORT, peer, ADMIN_PORT].map(|port| format!("{all}:{port}")))

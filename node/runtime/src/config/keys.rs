@@ -45,6 +45,7 @@ impl NodeConfig {
                 (listen, reader.nodes(own.id, &listen)?)
             }
         };
+
         let listen_peer = Some(listen.peer.to_string());
         let hosted = reader.services(&own)?;
         let log = Config::new(data, cluster, own.id, nodes);
@@ -70,6 +71,7 @@ fn limits(reader: &mut SettingsReader) -> Limits {
     let batch_bytes = reader.size("limits.batch", default.batch_bytes, 4 * KIB..=8 * MIB);
     let in_flight_bytes = reader.size("limits.in_flight", default.in_flight_bytes, batch_bytes..=GIB);
     let min_free = reader.number("limits.min_free_percent", u32::from(default.min_free_percent), 0..=50);
+
     Limits {
         record_bytes: reader.size("limits.record", default.record_bytes, 1..=batch_bytes),
         batch_bytes,
@@ -106,6 +108,7 @@ fn timing(reader: &mut SettingsReader) -> Timing {
     let overdue = reader.time("timing.disk_overdue", default.disk.overdue, ms(20)..=ms(60_000));
     let stuck = reader.time("timing.disk_stuck", default.disk.stuck, overdue + ms(1)..=ms(300_000));
     let failed = reader.time("timing.disk_failed", default.disk.failed, stuck + ms(1)..=HOUR);
+
     Timing {
         heartbeat,
         election_min,
@@ -130,6 +133,7 @@ fn services(reader: &mut SettingsReader) -> ServiceConfig {
             *listed_nodes.entry(service.clone()).or_default() += 1;
         }
     }
+
     ServiceConfig {
         keep: StateLimits {
             client_keys: reader.time("idempotency.keep", keep.client_keys, ms(60_000)..=YEAR),
@@ -166,6 +170,7 @@ fn security(reader: &mut SettingsReader) -> SecurityConfig {
         max_validity: reader.optional_time("access.max_validity", ms(1_000)..=10 * YEAR),
         certificate: certificate(reader),
     };
+
     if reader.is_insecure()
         && let Some(key) = reader.keys[first..].iter().find(|key| reader.is_set(key)).cloned()
     {
@@ -190,25 +195,28 @@ fn certificate(reader: &mut SettingsReader) -> Option<OwnCertificate> {
 
 fn proxies(reader: &mut SettingsReader) -> Vec<IpNet> {
     let names = reader.names("gateway.proxies", Vec::new());
-    let parse = |text: &String| {
-        let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-        let problem = "is not an IP address, or a network such as \"10.0.0.0/8\"";
-        network.map_err(|_| reader.refuse("gateway.proxies", format!("{text:?}"), problem)).ok()
-    };
-    names.iter().filter_map(parse).collect()
+    names.iter().filter_map(|text| parse_proxy(reader, text)).collect()
+}
+
+/// Parses a network or a single address, and refuses any other text.
+fn parse_proxy(reader: &mut SettingsReader, text: &str) -> Option<IpNet> {
+    let network = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    let problem = "is not an IP address, or a network such as \"10.0.0.0/8\"";
+    network.map_err(|_| reader.refuse("gateway.proxies", format!("{text:?}"), problem)).ok()
 }
 
 /// Host names without ports, converted to lower case.
 fn host_names(reader: &mut SettingsReader) -> Vec<String> {
-    let is_name = |name: &String| {
-        !name.starts_with('-') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
-    };
     let names = reader.names("gateway.names", Vec::new());
-    if let Some(wrong) = names.iter().find(|name| !is_name(name)) {
+    if let Some(wrong) = names.iter().find(|name| !is_host_name(name)) {
         let problem = "is not a host name such as \"app.example.com\" (without port)";
         reader.refuse("gateway.names", format!("{wrong:?}"), problem);
     }
     names.iter().map(|name| name.trim_end_matches('.').to_ascii_lowercase()).collect()
+}
+
+fn is_host_name(name: &str) -> bool {
+    !name.starts_with('-') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
 fn log_file(reader: &mut SettingsReader) -> Option<LogFile> {
@@ -219,6 +227,7 @@ fn log_file(reader: &mut SettingsReader) -> Option<LogFile> {
         }
         return None;
     };
+
     if path.file_name().is_none() {
         reader.refuse("logs.file", format!("{path:?}"), "is not the path of a file");
     }

@@ -2,6 +2,7 @@
 use super::{
     ConfigError, NodeConfig, SettingsReader,
     flags::{FLAG_KEYS, Flags, NodeEntry},
+    reader::NumberDescription,
     units::{Names, Switch},
 };
 use figment::{
@@ -40,7 +41,7 @@ impl ConfigSources {
 pub struct LoadedConfig<A> {
     /// The settings of the node.
     pub node: NodeConfig,
-    /// Those of the program.
+    /// The settings of the program.
     pub own: A,
 }
 
@@ -53,8 +54,8 @@ impl NodeConfig {
         Ok(NodeConfig::load_with(sources, |_| ())?.node)
     }
 
-    /// As [`NodeConfig::load`]. `read_own` reads the settings of a program from the same sources. It must read each of
-    /// them in any case, because all other keys are refused.
+    /// As [`NodeConfig::load`]. `read_own` reads the settings of a program from the same sources. It must always read
+    /// each of its keys, because all other keys are refused.
     ///
     /// # Errors
     /// As [`NodeConfig::load`].
@@ -69,29 +70,40 @@ impl NodeConfig {
                 format!("the program reads {key:?}, which collides with a setting of every node: choose another key");
             return Err(ConfigError::Services(why));
         }
+
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-        let mut figment = Figment::new();
-        if let Some(path) = &sources.file {
-            let text = read(path)?;
-            refuse_unknown_keys(&keys, &text, &path.display().to_string())?;
-            figment = figment.merge(File { path, text });
-        }
-        for key in &keys {
-            if let Some(variable) = Variable::find(key, &sources.environment)? {
-                figment = figment.merge(variable);
-            }
-        }
-        let mut reader = SettingsReader::new(figment.merge(FlagSource(Serialized::defaults(&sources.flags))));
-        let Flags { cluster_key, data, .. } = &sources.flags;
-        reader.flags.cluster_key = cluster_key.clone().or(reader.flags.cluster_key);
-        reader.flags.data = data.clone().or(reader.flags.data);
+        let mut reader = merge_sources(sources, &keys)?;
         let node = NodeConfig::read(&mut reader);
         let own = read_own(&mut reader);
+
         match reader.errors.into_iter().next() {
             Some(first) => Err(first),
             None => Ok(LoadedConfig { node: node?, own }),
         }
     }
+}
+
+/// Returns a reader of the file, the environment variables of these keys, and the flags. Later sources win.
+fn merge_sources(sources: &ConfigSources, keys: &[&str]) -> Result<SettingsReader, ConfigError> {
+    let mut figment = Figment::new();
+    if let Some(path) = &sources.file {
+        let text = read(path)?;
+        refuse_unknown_keys(keys, &text, &path.display().to_string())?;
+        figment = figment.merge(File { path, text });
+    }
+
+    for key in keys {
+        if let Some(variable) = Variable::find(key, &sources.environment)? {
+            figment = figment.merge(variable);
+        }
+    }
+
+    let mut reader = SettingsReader::new(figment.merge(FlagSource(Serialized::defaults(&sources.flags))));
+    // These two flags are not serialized, so figment does not have them.
+    let Flags { cluster_key, data, .. } = &sources.flags;
+    reader.flags.cluster_key = cluster_key.clone().or(reader.flags.cluster_key);
+    reader.flags.data = data.clone().or(reader.flags.data);
+    Ok(reader)
 }
 
 /// The keys of a node and of its application in a configuration file, such as `limits.record`. They are also read from
@@ -109,8 +121,9 @@ pub fn keys<A>(read_own: impl Fn(&mut SettingsReader) -> A) -> Vec<String> {
 pub fn reference() -> std::collections::BTreeSet<[String; 3]> {
     let mut reader = SettingsReader::default();
     let _ = NodeConfig::read(&mut reader);
+
     let row = |key: &String| {
-        let [default, range] = reader.ranges.get(key).cloned().unwrap_or_default();
+        let NumberDescription { default, range } = reader.ranges.get(key).cloned().unwrap_or_default();
         [key.clone(), default, range]
     };
     reader.keys.iter().map(row).collect()
@@ -133,6 +146,7 @@ fn read(path: &PathBuf) -> Result<String, ConfigError> {
 fn refuse_unknown_keys(known: &[&str], text: &str, path: &str) -> Result<(), ConfigError> {
     let syntax = |error: figment::Error| ConfigError::Syntax { path: path.to_owned(), reason: first_line(&error) };
     let data = Toml::string(text).data().map_err(syntax)?;
+
     let mut found = Vec::new();
     for dict in data.values() {
         collect_keys(known, "", dict, &mut found);
@@ -175,8 +189,8 @@ fn collect_keys(known: &[&str], prefix: &str, dict: &Dict, found: &mut Vec<Strin
 
 /// The known name that is most similar, if it differs by at most three changed letters.
 pub(super) fn similar(known: &[&str], key: &str) -> Option<String> {
-    let best = known.iter().map(|known| (distance(key, known), *known)).min()?;
-    (best.0 <= 3).then(|| best.1.to_owned())
+    let (changes, best) = known.iter().map(|known| (distance(key, known), *known)).min()?;
+    (changes <= 3).then(|| best.to_owned())
 }
 
 /// The Levenshtein distance in bytes.
@@ -217,7 +231,7 @@ struct Variable<'a> {
 }
 
 impl<'a> Variable<'a> {
-    /// The variable of a key. `None`: it is not set. That of a flag may also be empty.
+    /// The variable of a key. `None`: the variable is not set, or it belongs to a flag and is empty.
     fn find(key: &'a str, environment: &[(String, String)]) -> Result<Option<Self>, ConfigError> {
         let variable = match key {
             "node_id" => "CORDUROY_ID".to_owned(),
@@ -226,10 +240,12 @@ impl<'a> Variable<'a> {
             _ if key.starts_with("nodes.") => return Ok(None),
             _ => format!("CORDUROY_{}", key.replace('.', "_").to_uppercase()),
         };
+
         let Some((_, text)) = environment.iter().find(|(name, _)| *name == variable) else { return Ok(None) };
         if text.is_empty() && FLAG_KEYS.contains(&key) {
             return Ok(None);
         }
+
         let refuse = |value: String, problem: String| {
             Err(ConfigError::Value { key: key.to_owned(), value, origin: format!("from {variable}"), problem })
         };
@@ -249,6 +265,7 @@ fn parse_variable(key: &str, text: &str) -> Result<Value, String> {
     let string = Value::from(text);
     let problem = |error: figment::Error| error.kind.to_string();
     let names = || string.deserialize().map(|Names(names)| names).map_err(problem);
+
     match key {
         "services" | "join" => Ok(names()?.into()),
         "nodes" => {

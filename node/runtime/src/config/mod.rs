@@ -12,7 +12,7 @@
 //! Sizes and times have units (`"4MiB"`, `"250ms"`). An invalid value is refused with one sentence that names the key,
 //! the value and its source.
 //!
-//! **Invariant**: a key that is not in [`keys`] is refused, never ignored. Each key that is in it has an effect in any program
+//! **Invariant**: a key that is not in [`keys`] is refused, never ignored. Each listed key has an effect in any program
 //! that starts a node (`every_setting_has_an_effect`).
 
 mod flags;
@@ -72,7 +72,8 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Whether the HTTP port is encrypted. On a loopback address only with an own certificate: browsers would warn of another.
+    /// Whether the HTTP port is encrypted. On a loopback address that needs `tls.certificate`:
+    /// browsers would warn of the cluster's certificate.
     pub(crate) fn is_https(&self) -> bool {
         self.cluster_key.is_some() && (self.security.certificate.is_some() || !self.listen.http.ip().is_loopback())
     }
@@ -95,7 +96,7 @@ pub struct SecurityConfig {
     pub proxies: Vec<IpNet>,
     /// How long new credentials are valid at most, and by default. `None`: without a limit.
     pub max_validity: Option<Duration>,
-    /// The certificate for standard clients, as it was when the configuration was loaded. `None`: that of the cluster.
+    /// The certificate for standard clients, as it was when the configuration was loaded. `None`: the cluster's is used.
     pub certificate: Option<OwnCertificate>,
 }
 
@@ -117,7 +118,7 @@ pub struct JoinConfig {
 pub struct ClusterKeyFile {
     /// Path of the file.
     pub path: PathBuf,
-    /// Its content when the configuration was loaded.
+    /// Content of the file when the configuration was loaded.
     pub key: ClusterKey,
 }
 
@@ -141,7 +142,7 @@ pub struct ServiceConfig {
     pub timeout: Duration,
     /// Delay before a service reads a source from another replica. Each failure doubles it, up to 256 times this value.
     pub backoff: Duration,
-    /// Replicas per partition of a new service. It starts when that many nodes run it. `None`: three, or fewer if the cluster
+    /// Replicas per partition of a new service, which starts when that many nodes run it. `None`: three, or fewer if the cluster
     /// or `listed_nodes` has fewer nodes.
     pub replication: Option<u32>,
     /// For each service that `nodes.services` names: the number of these nodes.

@@ -16,9 +16,16 @@ pub struct SettingsReader {
     figment: Figment,
     pub(super) flags: Flags,
     pub(super) keys: Vec<String>,
-    /// The default and the range of each number, as text.
-    pub(super) ranges: BTreeMap<String, [String; 2]>,
+    /// By the key of each number.
+    pub(super) ranges: BTreeMap<String, NumberDescription>,
     pub(super) errors: Vec<ConfigError>,
+}
+
+/// The default and the range of a number, as text.
+#[derive(Clone, Default)]
+pub(super) struct NumberDescription {
+    pub(super) default: String,
+    pub(super) range: String,
 }
 
 /// A reader without sources: every setting has its default.
@@ -34,6 +41,7 @@ impl SettingsReader {
         let keys = FLAG_KEYS.iter().map(ToString::to_string).collect();
         let mut reader =
             SettingsReader { figment, flags: Flags::default(), keys, ranges: BTreeMap::new(), errors: Vec::new() };
+
         match flags {
             Ok(flags) => reader.flags = flags,
             Err(error) => reader.refuse_type(&error.path.join("."), &error),
@@ -85,7 +93,8 @@ impl SettingsReader {
     }
 
     fn describe(&mut self, key: &str, default: impl Display, range: &RangeInclusive<impl Display>) {
-        self.ranges.insert(key.to_owned(), [default.to_string(), format!("{} to {}", range.start(), range.end())]);
+        let range = format!("{} to {}", range.start(), range.end());
+        self.ranges.insert(key.to_owned(), NumberDescription { default: default.to_string(), range });
     }
 
     /// A number of bytes, such as `"4MiB"`.
@@ -106,11 +115,14 @@ impl SettingsReader {
     /// A list of times such as `["5s", "25s"]` or `"5s, 25s"`, each within the range.
     pub fn times(&mut self, key: &str, default: Vec<Duration>, range: RangeInclusive<Duration>) -> Vec<Duration> {
         let Some(Names(times)) = self.get(key) else { return default };
-        let parse = |text: String| {
-            let time = text.parse().map_err(|problem| self.refuse(key, format!("{text:?}"), problem)).ok()?;
-            self.check(key, time, &spans(&range)).map(|Span(time)| time)
-        };
-        times.into_iter().filter_map(parse).collect()
+        times.iter().filter_map(|text| self.parse_time(key, text, &range)).collect()
+    }
+
+    /// Parses an element of a list of times. Refuses one that is invalid or out of range.
+    fn parse_time(&mut self, key: &str, text: &str, range: &RangeInclusive<Duration>) -> Option<Duration> {
+        let time =
+            text.parse::<Span>().map_err(|error| self.refuse(key, format!("{text:?}"), error.to_string())).ok()?;
+        self.check(key, time, &spans(range)).map(|Span(time)| time)
     }
 
     /// A list of names: `"A, B"` or `["A", "B"]`.
@@ -151,6 +163,7 @@ impl SettingsReader {
             Some(services) => hosts(services),
             None => true,
         };
+
         let nodes = self.flags.nodes.as_deref().unwrap_or_default();
         // A node that joins a cluster need not know what the others run. By default that is everything.
         (nodes.is_empty() && self.flags.join.is_some()) || nodes.iter().any(by_node)

@@ -4,7 +4,7 @@
 use corduroy_tls::chmod_command;
 use std::{fs, path::Path};
 
-/// Why secrets are refused that come from this configuration file, or from the environment (`None`), and what to do.
+/// Says why secrets from this source are refused, and what to do. `file`: the configuration file, or `None` for the environment.
 pub(super) fn refusal(file: Option<&Path>) -> Option<String> {
     let Some(file) = file else {
         return Some(
@@ -12,6 +12,7 @@ pub(super) fn refusal(file: Option<&Path>) -> Option<String> {
                 .into(),
         );
     };
+
     match fs::metadata(file) {
         Ok(found) => {
             let command = chmod_command(file, &found)?;

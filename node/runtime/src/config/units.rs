@@ -16,21 +16,30 @@ pub struct Names(pub Vec<String>);
 /// Whether something is enabled: `true`, or as in environment variables `1`, `yes` or `on`. Empty: not set.
 pub struct Switch(pub Option<bool>);
 
+/// A text that is not a size or a time.
+#[derive(Debug, thiserror::Error)]
+pub enum UnitError {
+    /// The text was to be a [`Size`].
+    #[error("{0:?} is not a size; write it like \"4MiB\" or \"512KiB\"")]
+    Size(String),
+    /// The text was to be a [`Span`].
+    #[error("{0:?} is not a time; write it like \"250ms\" or \"10s\"")]
+    Span(String),
+}
+
 impl FromStr for Size {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        text.parse::<bytesize::ByteSize>()
-            .map(|size| Size(size.as_u64()))
-            .map_err(|_| format!("{text:?} is not a size; write it like \"4MiB\" or \"512KiB\""))
+    type Err = UnitError;
+
+    fn from_str(text: &str) -> Result<Self, UnitError> {
+        text.parse::<bytesize::ByteSize>().map(|size| Size(size.as_u64())).map_err(|_| UnitError::Size(text.to_owned()))
     }
 }
 
 impl FromStr for Span {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        humantime::parse_duration(text)
-            .map(Span)
-            .map_err(|_| format!("{text:?} is not a time; write it like \"250ms\" or \"10s\""))
+    type Err = UnitError;
+
+    fn from_str(text: &str) -> Result<Self, UnitError> {
+        humantime::parse_duration(text).map(Span).map_err(|_| UnitError::Span(text.to_owned()))
     }
 }
 

@@ -44,18 +44,9 @@ impl SettingsReader {
     pub(super) fn cluster(&self, key: Option<&ClusterKeyFile>) -> Result<ClusterId, ConfigError> {
         let of_key = key.map(|file| ClusterId(file.key.cluster()));
         let Some(text) = self.flags.cluster_id.as_ref().filter(|text| !text.is_empty()) else {
-            return of_key.ok_or_else(|| {
-                let joins = self.flags.join.iter().flatten().any(|contact| !contact.is_empty());
-                let problem = if joins {
-                    "the id of the running cluster is missing: give --cluster-id, or the --config of its nodes. \
-                     `corduroy up` writes that to .corduroy/cluster.toml"
-                } else {
-                    "the cluster id is missing: give --cluster-id (a UUID, equal on all nodes) or set cluster_id in \
-                     the configuration file"
-                };
-                ConfigError::Missing(problem.into())
-            });
+            return of_key.ok_or_else(|| self.missing_cluster_id());
         };
+
         let wrong = |problem: &str| self.wrong("cluster_id", format!("{text:?}"), problem);
         let invalid = "is not a UUID; create one with `uuidgen` and use it on all nodes of the cluster";
         let cluster: ClusterId = text.parse().map_err(|_| wrong(invalid))?;
@@ -63,6 +54,18 @@ impl SettingsReader {
             Some(of_key) => Err(wrong(&format!("the cluster key has another one, {of_key}; omit this setting"))),
             None => Ok(cluster),
         }
+    }
+
+    fn missing_cluster_id(&self) -> ConfigError {
+        let joins = self.flags.join.iter().flatten().any(|contact| !contact.is_empty());
+        let problem = if joins {
+            "the id of the running cluster is missing: give --cluster-id, or the --config of its nodes. \
+             `corduroy up` writes that to .corduroy/cluster.toml"
+        } else {
+            "the cluster id is missing: give --cluster-id (a UUID, equal on all nodes) or set cluster_id in \
+             the configuration file"
+        };
+        ConfigError::Missing(problem.into())
     }
 
     pub(super) fn data(&self) -> Result<PathBuf, ConfigError> {
@@ -85,6 +88,7 @@ impl SettingsReader {
         if own > MAX_NODE_ID {
             return Err(self.wrong("node_id", own, "must be from 1 to 9999"));
         }
+
         let nodes = self.flags.nodes.as_deref().unwrap_or_default();
         if nodes.is_empty() {
             return Err(ConfigError::Missing(
@@ -93,6 +97,7 @@ impl SettingsReader {
                     .into(),
             ));
         }
+
         let mut ids: Vec<u64> = nodes.iter().map(|node| node.id).collect();
         ids.sort_unstable();
         if let Some(equal) = ids.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -104,6 +109,7 @@ impl SettingsReader {
         if let Some(id) = ids.iter().find(|id| **id > MAX_NODE_ID) {
             return Err(self.wrong("nodes", *id, "node ids must be from 1 to 9999"));
         }
+
         let entry = nodes.iter().find(|node| node.id == own);
         entry.ok_or_else(|| self.wrong("node_id", own, format!("is not one of the cluster's nodes {ids:?}")))
     }
@@ -114,6 +120,7 @@ impl SettingsReader {
         let mut services = given.or_else(|| own.services.clone()).unwrap_or_default();
         services.sort();
         services.dedup();
+
         for service in &services {
             check_name(service).map_err(|_| {
                 let problem = "is not a valid service name: use up to 63 of a-z, 0-9, '.', '_' and '-'";
@@ -147,6 +154,7 @@ impl SettingsReader {
             let port = u64::from(port) + own.id;
             return if listed.is_empty() { format!("127.0.0.1:{port}") } else { listed.to_owned() };
         }
+
         // All interfaces: the name in `nodes` can have another address on this machine, such as 127.0.1.1.
         let all = all_interfaces(&own.peer);
         let port = split_address(listed).map_or(port, |(_, port)| port);
@@ -166,17 +174,18 @@ impl SettingsReader {
                 self.check_address(&key(name), address)?;
             }
         }
+
         let host = split_address(&node.peer).map_or("", |(host, _)| host);
-        let or = |listed: &str, listening: SocketAddr| match listed {
+        let advertised = |listed: &str, listening: SocketAddr| match listed {
             "" if node.id == own => reachable_address(listening, host),
             listed => listed.to_owned(),
         };
         Ok(NodeAddress {
             id: node.id,
             peer: node.peer.clone(),
-            grpc: or(&node.grpc, listen.grpc),
-            http: or(&node.http, listen.http),
-            admin: or(&node.admin, listen.admin),
+            grpc: advertised(&node.grpc, listen.grpc),
+            http: advertised(&node.http, listen.http),
+            admin: advertised(&node.admin, listen.admin),
         })
     }
 
@@ -211,6 +220,7 @@ impl SettingsReader {
         let mut found =
             text.to_socket_addrs().map_err(|_| self.wrong(key, quoted(), "is not an address (host:port)"))?;
         let address = found.next().ok_or_else(|| self.wrong(key, quoted(), "does not resolve to an address"))?;
+
         if self.is_insecure() && !address.ip().is_loopback() {
             let problem = "is not a loopback address: --insecure-dev is for those alone; give --cluster-key instead";
             return Err(self.wrong(key, quoted(), problem));
@@ -220,14 +230,16 @@ impl SettingsReader {
 }
 
 /// The host to listen on, for a node that is reached at `address`. A name may have addresses of either family, and may not resolve yet.
-/// So it gets both, if this machine has IPv6 and one socket can take both.
+/// So for a name the node listens on both, if this machine has IPv6 and one socket can take both.
 pub(super) fn all_interfaces(address: &str) -> &'static str {
-    let has_both = || {
-        let v6_only = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|flag| flag.trim() != "0");
-        !v6_only && TcpListener::bind("[::1]:0").is_ok()
-    };
-    let is_v6 = address.parse::<SocketAddr>().map_or_else(|_| has_both(), |literal| literal.is_ipv6());
+    let is_v6 = address.parse::<SocketAddr>().map_or_else(|_| has_dual_stack(), |literal| literal.is_ipv6());
     if is_v6 { "[::]" } else { "0.0.0.0" }
+}
+
+/// Whether this machine has IPv6, and its IPv6 sockets accept IPv4 connections, too.
+fn has_dual_stack() -> bool {
+    let v6_only = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|flag| flag.trim() != "0");
+    !v6_only && TcpListener::bind("[::1]:0").is_ok()
 }
 
 /// The address at which others reach a port of this machine, whose name or IP address is `host`.

@@ -7,18 +7,18 @@ use corduroy_log::{Log, Partition, PartitionInfo, Readiness, Role};
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::SystemTime};
 
 impl Monitor {
-    /// The readiness checks of this node. It should get traffic only if all of them pass.
+    /// The readiness checks of this node. The node should get traffic only if all of them pass.
     pub(crate) fn checks(&self) -> Vec<Readiness> {
-        let check = |name: &str, ok: bool, detail: &str| Readiness { name: name.into(), ok, detail: detail.into() };
         let Some(log) = self.life.opened() else {
-            return vec![check("recovery", false, "recovering the log")];
+            return vec![new_check("recovery", false, "recovering the log")];
         };
-        let mut checks = vec![check("recovery", true, "done")];
+
+        let mut checks = vec![new_check("recovery", true, "done")];
         if self.life.is_leaving() {
-            checks.push(check("running", false, "shutting down"));
+            checks.push(new_check("running", false, "shutting down"));
         }
         if log.is_held() {
-            checks.push(check(
+            checks.push(new_check(
                 "hold",
                 true,
                 "the cluster was restored: reads work, and commands are refused until `cluster resume`",
@@ -27,21 +27,24 @@ impl Monitor {
         if let Some(security) = &self.guard.keys {
             // The node continues with the key that it has.
             let (Ok(detail) | Err(detail)) = security.status(SystemTime::now());
-            checks.push(check("cluster key", true, &detail));
+            checks.push(new_check("cluster key", true, &detail));
         }
+
         checks.extend(log.readiness());
         checks.extend(self.registry().check_waiting_services(log));
         for name in self.registry().enabled_services() {
             // The service answers commands meanwhile, and a source may be created later, or never.
             for source in self.registry().listens(name).iter().filter(|source| log.topic(source).is_none()) {
                 let detail = format!("waiting: there is no topic named {source:?}");
-                checks.push(check(&format!("{name} reads {source}"), true, &detail));
+                checks.push(new_check(&format!("{name} reads {source}"), true, &detail));
             }
         }
+
         let loops = self.registry().loops().into_iter();
         checks.extend(
             loops.filter_map(|status| Some(Readiness { name: status.name, ok: status.ok?, detail: status.detail })),
         );
+
         if checks.iter().all(|check| check.ok) {
             self.was_ready.store(true, Ordering::Relaxed);
         } else if self.was_ready.load(Ordering::Relaxed) {
@@ -53,6 +56,10 @@ impl Monitor {
     pub(crate) fn is_ready(&self) -> bool {
         self.checks().iter().all(|check| check.ok)
     }
+}
+
+fn new_check(name: &str, ok: bool, detail: &str) -> Readiness {
+    Readiness { name: name.into(), ok, detail: detail.into() }
 }
 
 /// Lets the checks of partitions pass that are in their first election. A new topic would take all nodes out of a load

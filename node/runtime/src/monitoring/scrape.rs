@@ -19,6 +19,7 @@ pub(crate) async fn render(monitor: &Monitor, of_program: Vec<Gauge>) -> String 
     let current = recorder_of(monitor.life.node());
     let to = Recorder::new(current.clone());
     to.describe(ALL);
+
     to.gauge(&READY, &[]).set(f64::from(monitor.is_ready()));
     to.gauge(&UPTIME, &[]).set(monitor.life.uptime());
     if let Some(log) = monitor.life.opened() {
@@ -28,6 +29,7 @@ pub(crate) async fn render(monitor: &Monitor, of_program: Vec<Gauge>) -> String 
         report_diagnostics(diagnostics, &to);
     }
     report_services(monitor.registry(), &to);
+
     metrics::with_local_recorder(&*current, || {
         #[cfg(target_os = "linux")]
         {
@@ -40,6 +42,7 @@ pub(crate) async fn render(monitor: &Monitor, of_program: Vec<Gauge>) -> String 
             metrics::gauge!(name, &labels).set(value);
         }
     });
+
     monitor.metrics.render() + &current.handle().render()
 }
 
@@ -55,9 +58,11 @@ fn report_diagnostics(NodeDiagnostics { consumers, disk, backups, detours, .. }:
         consumer.lag.inspect(|lag| to.gauge(&CONSUMER_LAG_RECORDS, &labels).set(*lag as f64));
         consumer.lag_seconds.inspect(|lag| to.gauge(&CONSUMER_LAG_SECONDS, &labels).set(*lag));
     }
+
     if let Some(seconds) = disk.and_then(|disk| disk.seconds_left) {
         to.gauge(&DISK_FULL_SECONDS, &[]).set(seconds as f64);
     }
+
     let last = backups.into_iter().rfind(|run| run.state() == BackupState::Complete).unwrap_or_default();
     to.gauge(&LAST_BACKUP_TIME, &[]).set(last.began as f64 / 1e6);
     to.gauge(&LAST_BACKUP_BYTES, &[]).set(last.bytes as f64);
@@ -69,6 +74,7 @@ fn report_services(registry: &Registry, to: &Recorder) {
         to.counter(&LOOP_FAILURES, &[&status.name]).absolute(status.failures);
         status.ok.inspect(|is_running| to.gauge(&LOOP_RUNNING, &[&status.name]).set(f64::from(*is_running)));
     }
+
     for backlog in registry.backlogs() {
         let labels = [backlog.service, &backlog.partition.to_string()];
         to.gauge(&DEAD_LETTERS, &labels).set(backlog.dead_letters as f64);

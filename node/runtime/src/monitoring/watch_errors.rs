@@ -34,10 +34,16 @@ struct Watcher {
 /// The connection to another node.
 #[derive(Default)]
 struct PeerState {
-    /// Whether it was ever connected.
+    /// Whether the node was ever connected.
     was_connected: bool,
-    /// Since when it is disconnected, and whether that was reported.
-    disconnected: Option<(Instant, bool)>,
+    /// `None`: the node is connected.
+    outage: Option<Outage>,
+}
+
+/// A time in which another node is disconnected.
+struct Outage {
+    since: Instant,
+    is_reported: bool,
 }
 
 /// Checks for errors and publishes them until the node stops.
@@ -56,6 +62,7 @@ pub(crate) async fn watch(monitor: Arc<Monitor>) -> Result<(), String> {
             () = check => {}
             () = monitor.life.stopping() => return Ok(()),
         }
+
         let _ = timeout(CHECK_INTERVAL, monitor.life.stopping()).await;
     }
     Ok(())
@@ -65,6 +72,7 @@ impl Watcher {
     async fn check(&mut self, monitor: &Monitor, log: &Log) -> Result<(), LogError> {
         self.check_loops(monitor);
         self.check_nodes(monitor, log);
+
         // Boxed, because the compiler limits how deep futures are nested, also in crates that embed a node.
         let mut letters = Box::pin(self.check_dead_letters(monitor, log)).await?;
         letters.truncate(MAX_BATCH);
@@ -72,6 +80,7 @@ impl Watcher {
         if letters.is_empty() && pending.is_empty() {
             return Ok(());
         }
+
         let records = letters.iter().chain(&pending).map(to_record).collect();
         let outcome = Box::pin(publish(log, records)).await;
         if outcome.is_err() {
@@ -84,6 +93,7 @@ impl Watcher {
         for (service, text) in monitor.registry().take_missed_events() {
             monitor.alert(AlertKind::MissedEvents, service, text, 1);
         }
+
         for status in monitor.registry().loops() {
             let reported = self.loops.get(&status.name).copied().unwrap_or_default();
             if status.failures > reported {
@@ -102,16 +112,18 @@ impl Watcher {
         let members: Vec<NodeId> = log.nodes().iter().map(|node| node.id).collect();
         // Nodes leave the cluster.
         self.nodes.retain(|node, _| members.contains(node));
+
         for node in members.into_iter().filter(|node| *node != monitor.life.node()) {
             let peer = self.nodes.entry(node).or_default();
             let Some(reason) = away.get(&node) else {
-                *peer = PeerState { was_connected: true, disconnected: None };
+                *peer = PeerState { was_connected: true, outage: None };
                 continue;
             };
+
             let time_limit = if peer.was_connected { LOST_AFTER } else { START_TIMEOUT };
-            let (since, is_reported) = peer.disconnected.get_or_insert((Instant::now(), false));
-            if !*is_reported && is_reporter && since.elapsed() >= time_limit {
-                *is_reported = true;
+            let outage = peer.outage.get_or_insert(Outage { since: Instant::now(), is_reported: false });
+            if !outage.is_reported && is_reporter && outage.since.elapsed() >= time_limit {
+                outage.is_reported = true;
                 let text = format!("node {node} is gone; its log may say why: {reason}");
                 monitor.alert(AlertKind::Node, "", text, 1);
             }
@@ -127,12 +139,12 @@ impl Watcher {
             if letters.len() < alert_at || letters.get_max().is_none_or(|(newest, _)| newest <= reported) {
                 continue;
             }
+
             let mut errors = monitor.errors.lock().await;
             errors.catch_up(log).await?;
-            let (new_alerts, counted) =
-                errors.new_alerts(monitor.life.node(), (service, partition), &letters, *reported);
-            *reported = counted;
-            alerts.extend(new_alerts);
+            let new = errors.new_alerts(monitor.life.node(), service, partition, &letters, *reported);
+            *reported = new.counted;
+            alerts.extend(new.alerts);
         }
         Ok(alerts)
     }

@@ -16,10 +16,11 @@ pub(crate) async fn watch(monitor: Arc<Monitor>) -> Result<(), String> {
     loop {
         let is_last = timeout(INTERVAL, monitor.life.stopping()).await.is_ok();
         if let Some(log) = monitor.life.opened() {
-            // Before that, topics seem to grow because their partitions are being opened.
+            // Until the node is ready, topics seem to grow because their partitions are being opened.
             if monitor.was_ready.load(Ordering::Relaxed) {
                 observations.sample_sizes(log, monitor.life.uptime());
             }
+
             let saved = observations.history.save(log, &monitor.life.config.log.dir).await;
             if let (Err(error), false) = (&saved, has_failed) {
                 tracing::warn!(%error, "cannot write the history of elections and backups; trying again");

@@ -10,7 +10,7 @@ use tokio::{
     time::{interval, sleep},
 };
 
-/// The retention of a new audit log. It has no size, or strangers could push records out with refused requests.
+/// The retention of a new audit log. It has no size limit, or strangers could push records out with refused requests.
 const RETENTION: Retention = Retention { age: Some(Duration::from_secs(365 * 86_400)), bytes: None };
 /// How often refusals and repeated sign-ins are written.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(60);
@@ -30,11 +30,19 @@ struct ChainEnd {
     previous: String,
 }
 
+/// What a node finds when it reads on from the end that it knows.
+struct ChainUpdate {
+    end: ChainEnd,
+    /// Value of the first record that was read. `None`: there was none.
+    first: Option<Bytes>,
+}
+
 /// Writes the audit log until the node stops. Then it writes what is in the queue, and ends.
 pub(crate) async fn write(guard: Arc<Guard>, mut actions: mpsc::Receiver<AuditRecord>) -> Result<(), String> {
     let mut end = None;
     let mut records = Vec::new();
     let mut refusals = interval(REFUSAL_INTERVAL);
+
     loop {
         tokio::select! {
             received = actions.recv_many(&mut records, MAX_BATCH) => if received == 0 {
@@ -47,6 +55,7 @@ pub(crate) async fn write(guard: Arc<Guard>, mut actions: mpsc::Receiver<AuditRe
                 records = guard.audit.take_counted();
             }
         }
+
         for batch in records.chunks(MAX_BATCH) {
             while let Err(error) = write_batch(&guard, &mut end, batch).await {
                 tracing::warn!(%error, "cannot write the audit log yet");
@@ -72,7 +81,7 @@ async fn write_batch(guard: &Guard, end: &mut Option<ChainEnd>, records: &[Audit
     }
 }
 
-/// Appends records to the chain. `end`: `None` if nothing is known about it.
+/// Appends records to the chain. `end`: `None` if the end of the chain is unknown.
 async fn append(log: &Log, end: &mut Option<ChainEnd>, records: &[AuditRecord]) -> Result<(), LogError> {
     let known = match end {
         Some(known) => known,
@@ -91,16 +100,18 @@ impl ChainEnd {
                 Err(error) => return Err(error),
             }
         }
+
         let end = log.offsets(TOPIC, 0, Consistency::Linearizable).await?.end;
         let last = ChainEnd { offset: end.saturating_sub(1), previous: String::new() };
-        Ok(last.follow(log).await?.0)
+        Ok(last.follow(log).await?.end)
     }
 
-    /// Reads the kept records from this offset on. Returns the current end, and the value of the first of these records.
-    async fn follow(&self, log: &Log) -> Result<(Self, Option<Bytes>), LogError> {
+    /// Reads the kept records from this offset on.
+    async fn follow(&self, log: &Log) -> Result<ChainUpdate, LogError> {
         let Range { start, end: current } = log.offsets(TOPIC, 0, Consistency::Linearizable).await?;
         let mut end =
             if self.offset < start { ChainEnd { offset: start, ..ChainEnd::default() } } else { self.clone() };
+
         let mut first = None;
         let mut subscription = log.subscribe(TOPIC, 0, end.offset)?;
         while end.offset < current {
@@ -109,7 +120,7 @@ impl ChainEnd {
                 first = first.or(Some(record.value));
             }
         }
-        Ok((end, first))
+        Ok(ChainUpdate { end, first })
     }
 
     /// The values of records that follow this end, and the end after them.
@@ -126,7 +137,7 @@ impl ChainEnd {
         (values, end)
     }
 
-    /// Appends records, and moves behind them.
+    /// Appends records, and moves this end past them.
     async fn append(&mut self, log: &Log, records: &[AuditRecord]) -> Result<(), LogError> {
         loop {
             let (values, end) = self.chain(records);
@@ -135,8 +146,9 @@ impl ChainEnd {
                 *self = end;
                 return Ok(());
             };
+
             // Another node has appended, or these records are stored and the answer was lost.
-            let (current, first) = self.follow(log).await?;
+            let ChainUpdate { end: current, first } = self.follow(log).await?;
             if current.offset == self.offset {
                 return Err(error);
             }

@@ -62,13 +62,16 @@ impl Security {
             if *key.to_text() != *state.key.to_text() {
                 self.tls.set_key(&key)?;
                 tracing::info!(authority = %key.fingerprint(), "the cluster key has changed and is in use");
-                (state.key, state.renewed) = (Arc::new(key), now);
+                state.key = Arc::new(key);
+                state.renewed = now;
             }
             Ok(())
         });
+
         // If the clock was set back, the certificate may not be valid yet.
         let is_recent = now.duration_since(state.renewed).is_ok_and(|age| age < RENEW_AFTER);
         let renewed = if is_recent { Ok(()) } else { self.tls.set_key(&state.key).map(|()| state.renewed = now) };
+
         state.problem = changed.and(renewed).err().map(|error| error.to_string());
     }
 
@@ -78,12 +81,14 @@ impl Security {
         if let Some(problem) = &state.problem {
             return Err(format!("the cluster key cannot be updated: {problem}"));
         }
+
         let days = |left: Duration| left.as_secs() / DAY.as_secs();
         let expires = match state.key.expires().duration_since(now) {
             Ok(left) if left >= EXPIRY_WARNING => return Ok(format!("expires in {} days", days(left))),
             Ok(left) => format!("expires in {} days", days(left)),
             Err(_) => "has expired".to_owned(),
         };
+
         let rotate = format!("{} cluster rotate {}", program::name(), self.path.display());
         Err(format!("the cluster key {expires}: replace it with `{rotate}`"))
     }

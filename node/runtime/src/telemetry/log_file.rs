@@ -4,8 +4,8 @@
 //!   threads that log ──▶ queue ──▶ writer thread ──▶ FILE ──if full──▶ renamed to FILE.1, replacing the previous one
 //! ```
 //!
-//! Logging does not wait for the disk, which may hang: if the queue is full, lines are lost. Only for errors it waits,
-//! up to [`FLUSH_TIMEOUT`], because the process may end right after an error.
+//! Logging does not wait for the disk, which may hang: if the queue is full, lines are lost. Only an error line is waited
+//! for, up to [`FLUSH_TIMEOUT`], because the process may end right after an error.
 //!
 //! [`limit_output`] limits the file of standard output and standard error in the same way.
 use crate::config::LogFile;
@@ -155,10 +155,11 @@ impl RotatingFile {
     /// Renames the file, and opens a new one.
     fn rotate(&mut self) -> io::Result<()> {
         match fs::rename(&self.path, &self.previous) {
-            // It was deleted, or renamed by an attempt that could not open a new one.
+            // The file was deleted, or renamed by an attempt that could not open a new one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
+
         self.file = open(&self.path)?;
         self.length = 0;
         Ok(())

@@ -17,7 +17,12 @@ use tracing_subscriber::{EnvFilter, Layer as _, fmt::layer, layer::SubscriberExt
 pub const DEFAULT_FILTER: &str = "info,openraft=error";
 
 /// The log file of this process.
-static FILE: OnceLock<(LogFile, LogQueue)> = OnceLock::new();
+static FILE: OnceLock<OpenLogFile> = OnceLock::new();
+
+struct OpenLogFile {
+    settings: LogFile,
+    queue: LogQueue,
+}
 
 /// Format of the log lines on standard error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -39,9 +44,10 @@ pub enum LogFormat {
 pub fn init(format: LogFormat, filter: &str, file: Option<&LogFile>) -> Result<(), ConfigError> {
     let filter =
         EnvFilter::try_new(filter).map_err(|error| ConfigError::Logs(format!("--log-level {filter:?}: {error}")))?;
-    let refuse = |file: &LogFile, why: &str| ConfigError::Logs(format!("logs.file = {:?}: {why}", file.path));
-    let open = |file| LogQueue::open(file).map_err(|error| refuse(file, &format!("cannot open the file: {error}")));
+    let open =
+        |file| LogQueue::open(file).map_err(|error| refuse_file(file, &format!("cannot open the file: {error}")));
     let queue = file.map(open).transpose()?;
+
     let is_terminal = std::io::stderr().is_terminal();
     let human = match format {
         LogFormat::Auto => is_terminal,
@@ -54,31 +60,38 @@ pub fn init(format: LogFormat, filter: &str, file: Option<&LogFile>) -> Result<(
     } else {
         stderr.json().flatten_event(true).with_span_list(false).boxed()
     };
+
     let lines = queue.clone().map(|queue| layer().json().flatten_event(true).with_span_list(false).with_writer(queue));
     let subscriber = tracing_subscriber::registry().with(filter).with(stderr).with(lines);
     #[cfg(feature = "opentelemetry")]
     let subscriber = {
         let spans = has_endpoint().then(otlp::layer).transpose();
-        subscriber.with(spans.map_err(|error| ConfigError::Logs(format!("cannot export traces: {error}")))?)
+        subscriber.with(spans?)
     };
     let installed = subscriber.try_init();
+
     if has_endpoint() && !cfg!(feature = "opentelemetry") {
         tracing::warn!(
             "an OTLP endpoint is set, but no traces are exported: build with the feature `opentelemetry` of corduroy"
         );
     }
+
     let Some((file, queue)) = file.zip(queue) else { return Ok(()) };
     let why = "this program has a tracing subscriber of its own. Omit this setting, or let \
                corduroy_runtime::telemetry::logs::init set up logging with this file";
-    installed.map_err(|_| refuse(file, why))?;
-    FILE.get_or_init(|| (file.clone(), queue));
+    installed.map_err(|_| refuse_file(file, why))?;
+    FILE.get_or_init(|| OpenLogFile { settings: file.clone(), queue });
     Ok(())
+}
+
+fn refuse_file(file: &LogFile, why: &str) -> ConfigError {
+    ConfigError::Logs(format!("logs.file = {:?}: {why}", file.path))
 }
 
 /// Makes sure that the log lines of this process go to a file.
 pub(crate) fn write_to(file: &LogFile) -> Result<(), ConfigError> {
     match FILE.get() {
-        Some((open, _)) if open == file => Ok(()),
+        Some(open) if open.settings == *file => Ok(()),
         _ => init(LogFormat::Auto, DEFAULT_FILTER, Some(file)),
     }
 }
@@ -87,7 +100,7 @@ pub(crate) fn write_to(file: &LogFile) -> Result<(), ConfigError> {
 pub fn flush() {
     #[cfg(feature = "opentelemetry")]
     otlp::flush();
-    if let Some((_, queue)) = FILE.get() {
-        queue.flush();
+    if let Some(open) = FILE.get() {
+        open.queue.flush();
     }
 }

@@ -1,7 +1,7 @@
 //! The recorders of metrics, and their text for Prometheus.
 //!
 //! Each node has its own recorder, so that several can run in one process. A program's own metrics go to the global recorder of
-//! the crate `metrics`. Unless the program has installed one, that is ours, and each node serves its metrics, too.
+//! the crate `metrics`. Unless the program has installed one, the global recorder is ours, and each node serves its metrics, too.
 use crate::telemetry::catalog::{self, *};
 use corduroy_log::{NodeId, telemetry::Recorder};
 use metrics::Counter;
@@ -33,7 +33,7 @@ pub(crate) fn recorder_of(node: NodeId) -> Arc<PrometheusRecorder> {
     Arc::new(builder().add_global_label("node", node.to_string()).build_recorder())
 }
 
-/// The recorder of a node, and the metrics that are updated for each read. That is one atomic operation.
+/// The recorder of a node, and the metrics that are updated for each read. Each update is one atomic operation.
 pub(crate) struct Metrics {
     prometheus: Arc<PrometheusRecorder>,
     pub(crate) recorder: Recorder,
@@ -48,6 +48,7 @@ impl Metrics {
         let prometheus = recorder_of(node);
         let recorder = Recorder::new(prometheus.clone());
         recorder.describe(catalog::ALL);
+
         Metrics {
             read_records: recorder.counter(&READ_RECORDS, &[]),
             read_bytes: recorder.counter(&READ_BYTES, &[]),

@@ -2,6 +2,7 @@
 //!
 //! A thread of the SDK sends them in batches. Its queue is bounded, so a collector that is slow or down costs only dropped spans.
 use super::trace::TraceContext;
+use crate::config::ConfigError;
 use bytes::Bytes;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -32,20 +33,21 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
 
 /// The layer that exports spans. Log lines are not exported: they may quote data.
-pub(crate) fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> Result<impl Layer<S>, String> {
+pub(crate) fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> Result<impl Layer<S>, ConfigError> {
     let client = Client { http: OnceLock::new(), is_failing: AtomicBool::new(false) };
-    let exporter = SpanExporter::builder()
-        .with_http()
-        .with_http_client(client)
-        .build()
-        .map_err(|error| format!("{error}. An endpoint is a URL such as http://collector:4318"))?;
+    let exporter = SpanExporter::builder().with_http().with_http_client(client).build().map_err(|error| {
+        ConfigError::Logs(format!("cannot export traces: {error}. An endpoint is a URL such as http://collector:4318"))
+    })?;
+
     let instance = format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), std::process::id());
     let mut resource = Resource::builder().with_attribute(KeyValue::new("service.instance.id", instance));
     if std::env::var_os("OTEL_SERVICE_NAME").is_none() {
         resource = resource.with_service_name(crate::program::name());
     }
+
     let provider = SdkTracerProvider::builder().with_resource(resource.build()).with_batch_exporter(exporter);
     let tracer = PROVIDER.get_or_init(|| provider.build()).tracer("corduroy");
+
     let layer = tracing_opentelemetry::layer().with_tracer(tracer);
     let layer = layer.with_location(false).with_threads(false).with_tracked_inactivity(false);
     Ok(layer.with_filter(filter_fn(|metadata| metadata.is_span() && !metadata.target().starts_with("openraft"))))
@@ -58,12 +60,13 @@ pub(crate) fn flush() {
     }
 }
 
-/// The context of a span, if it is sampled. `parent`: is set first.
+/// The context of a span, if it is sampled. Sets the parent of the span first, if there is one.
 pub(super) fn context_of(span: &Span, parent: Option<TraceContext>) -> Option<TraceContext> {
     if let Some(TraceContext { trace_id, span_id, flags, .. }) = parent {
         let remote = SpanContext::new(trace_id.into(), span_id.into(), TraceFlags::new(flags), true, TraceState::NONE);
         span.set_parent(Context::new().with_remote_span_context(remote)).ok()?;
     }
+
     let context = span.context();
     let own = context.span().span_context().clone();
     own.is_sampled().then(|| TraceContext {
@@ -84,29 +87,44 @@ pub(super) fn set_outcome(span: &Span, outcome: &str, is_error: bool) {
 /// The HTTP client of the exporter's thread, which has no runtime.
 #[derive(Debug)]
 struct Client {
-    http: OnceLock<(Runtime, HyperClient<HttpsConnector<HttpConnector>>)>,
+    http: OnceLock<BlockingClient>,
     is_failing: AtomicBool,
+}
+
+/// An HTTP client, and the runtime that drives it.
+#[derive(Debug)]
+struct BlockingClient {
+    runtime: Runtime,
+    client: HyperClient<HttpsConnector<HttpConnector>>,
+}
+
+impl BlockingClient {
+    fn new(is_https: bool) -> Result<Self, HttpError> {
+        #[expect(deprecated, reason = "the provider of all connections")]
+        let crypto = Arc::new(rustls::crypto::ring::default_provider());
+        let tls = if is_https {
+            HttpsConnectorBuilder::new().with_provider_and_native_roots(crypto)?
+        } else {
+            // Without TLS, the machine need not have any authorities.
+            HttpsConnectorBuilder::new().with_tls_config(
+                rustls::ClientConfig::builder_with_provider(crypto)
+                    .with_safe_default_protocol_versions()?
+                    .with_root_certificates(rustls::RootCertStore::empty())
+                    .with_no_client_auth(),
+            )
+        };
+
+        let client = HyperClient::new(tls.https_or_http().enable_http1().build(), TIMEOUT, None);
+        Ok(BlockingClient { runtime: runtime::Builder::new_current_thread().enable_all().build()?, client })
+    }
 }
 
 impl Client {
     fn send(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>, HttpError> {
         if self.http.get().is_none() {
-            #[expect(deprecated, reason = "the provider of all connections")]
-            let crypto = Arc::new(rustls::crypto::ring::default_provider());
-            let tls = match request.uri().scheme_str() {
-                Some("https") => HttpsConnectorBuilder::new().with_provider_and_native_roots(crypto)?,
-                // The machine need not have any authorities then.
-                _ => HttpsConnectorBuilder::new().with_tls_config(
-                    rustls::ClientConfig::builder_with_provider(crypto)
-                        .with_safe_default_protocol_versions()?
-                        .with_root_certificates(rustls::RootCertStore::empty())
-                        .with_no_client_auth(),
-                ),
-            };
-            let client = HyperClient::new(tls.https_or_http().enable_http1().build(), TIMEOUT, None);
-            self.http.set((runtime::Builder::new_current_thread().enable_all().build()?, client)).ok();
+            self.http.set(BlockingClient::new(request.uri().scheme_str() == Some("https"))?).ok();
         }
-        let (runtime, client) = self.http.wait();
+        let BlockingClient { runtime, client } = self.http.wait();
         runtime.block_on(client.send_bytes(request))
     }
 }
@@ -115,12 +133,14 @@ impl Client {
 impl HttpClient for Client {
     async fn send_bytes(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>, HttpError> {
         let result = self.send(request);
+
         let error = match &result {
             Ok(response) => {
                 Some(response.status()).filter(|status| !status.is_success()).map(|status| status.to_string())
             }
             Err(error) => Some(error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))),
         };
+        // Only changes are logged.
         match (self.is_failing.swap(error.is_some(), Ordering::Relaxed), error) {
             (false, Some(error)) => {
                 tracing::warn!(error, "cannot send spans to the OTLP/HTTP endpoint; they are dropped")

@@ -32,7 +32,7 @@ pub(crate) struct TraceContext {
     pub(crate) trace_id: u128,
     pub(crate) span_id: u64,
     pub(crate) flags: u8,
-    /// Number of timers that it has passed.
+    /// Number of timers and effects that the context has passed through.
     pub(crate) timers: u8,
 }
 
@@ -40,12 +40,11 @@ impl TraceContext {
     /// Parses the value of a header. As the standard demands, an invalid one counts as none.
     pub(crate) fn parse(value: &[u8]) -> Option<Self> {
         let mut fields = str::from_utf8(value).ok()?.split('-');
-        let mut hex = |digits: usize| {
-            let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-            let field = fields.next().filter(|field| field.len() == digits && field.bytes().all(is_digit))?;
-            u128::from_str_radix(field, 16).ok()
-        };
-        let [version, trace_id, span_id, flags] = [hex(2)?, hex(32)?, hex(16)?, hex(2)?];
+        let version = parse_hex(fields.next()?, 2)?;
+        let trace_id = parse_hex(fields.next()?, 32)?;
+        let span_id = parse_hex(fields.next()?, 16)?;
+        let flags = parse_hex(fields.next()?, 2)?;
+
         let is_valid = version != 0xff && trace_id != 0 && span_id != 0 && (version > 0 || fields.next().is_none());
         is_valid.then_some(TraceContext { trace_id, span_id: span_id as u64, flags: flags as u8, timers: 0 })
     }
@@ -74,7 +73,7 @@ impl TraceContext {
         [&self.trace_id.to_be_bytes()[..], &self.span_id.to_be_bytes(), &[self.flags, self.timers]].concat().into()
     }
 
-    /// What a timer stores that is set in this context.
+    /// The stored context for a timer that is set in this context.
     pub(crate) fn for_timer(self) -> Bytes {
         if self.timers < MAX_TIMERS {
             TraceContext { timers: self.timers + 1, ..self }.to_stored()
@@ -88,6 +87,12 @@ impl TraceContext {
         // The program may have entered spans of its own.
         exported(&Span::current(), None).or_else(|| CURRENT.try_with(|current| *current).ok())
     }
+}
+
+/// Parses exactly this many hexadecimal digits in lower case.
+fn parse_hex(field: &str, digits: usize) -> Option<u128> {
+    let is_valid = field.len() == digits && field.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    u128::from_str_radix(field, 16).ok().filter(|_| is_valid)
 }
 
 impl fmt::Display for TraceContext {
@@ -134,7 +139,7 @@ impl Traced {
         Some(Traced { span, context })
     }
 
-    /// For a request. `may_begin`: without a context from its client, it begins a trace if spans are exported.
+    /// For a request. `may_begin`: without a context from its client, the request begins a trace if spans are exported.
     pub(crate) fn request(name: fmt::Arguments<'_>, headers: &http::HeaderMap, may_begin: bool) -> Option<Self> {
         let parent = headers.get(HEADER).and_then(|value| TraceContext::parse(value.as_bytes()));
         (parent.is_some() || may_begin && is_exporting()).then(|| Traced::new(name, "server", parent))?

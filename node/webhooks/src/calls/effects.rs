@@ -47,7 +47,7 @@ const KEPT_BYTES: usize = 8 << 10;
 pub(crate) struct Functions {
     transport: Transport,
     formats: Vec<BodyFormat>,
-    /// By subscription, between two of its reads.
+    /// The reader of each subscription, kept between two of its reads.
     readers: Mutex<BTreeMap<String, EventReader>>,
     /// By subscription and id of the call.
     bodies: Mutex<BTreeMap<(String, String), Body>>,
@@ -90,6 +90,7 @@ impl Functions {
         while let Some(subscription) = state::subscription(services, id).await? {
             let reader = kept.take().filter(|reader| reader.continues(&subscription.cursors));
             let reader = kept.insert(reader.unwrap_or_else(|| EventReader::new(log, &subscription.cursors)));
+
             // Checked after the reader has found the topics. So it does not read a later topic from an old cursor.
             let mut recreated = event_reader::recreated(log, &subscription.cursors);
             if recreated.is_empty() {
@@ -98,17 +99,20 @@ impl Functions {
             if !recreated.is_empty() {
                 return Ok(Report { recreated, ..Report::default() });
             }
+
             let room = match subscription.status() {
                 Status::Active => MAX_PENDING.saturating_sub(state::pending_calls(services, id).await?.len()),
                 Status::Paused => 0,
             };
             let groups = self.new_calls(services, &subscription, reader, room.min(MAX_NEW_CALLS)).await?;
-            // It may have been paused during the wait. Then its events stay in their topics.
+
+            // The subscription may have been paused during the wait. Then its events stay in their topics.
             if state::subscription(services, id).await?.is_none_or(|now| now.status() == Status::Paused) {
                 kept = None;
                 lock(&self.bodies).retain(|(subscription, _), _| subscription != id);
                 continue;
             }
+
             let enough = if began.elapsed() < REPORT_INTERVAL { MAX_UNREPORTED } else { 1 };
             if !groups.is_empty() || reader.unreported() >= enough {
                 let at = log.env().clock.now().0;
@@ -134,12 +138,14 @@ impl Functions {
             world::sleep(POLL_INTERVAL).await;
             return Ok(Vec::new());
         }
+
         let mut groups: Vec<GroupReport> = Vec::new();
         let mut next = world::timeout(POLL_INTERVAL, reader.next()).await.ok().transpose()?;
         while let Some((Cursor { topic, partition, offset, topic_id, .. }, record)) = next {
             let call = Call { topic, partition, offset, time: record.time.0, topic_id, ..Call::default() };
             if let Some(body) = self.body_of(services, subscription, &call, &record)? {
                 self.keep_body(subscription, &call, body);
+
                 let key = record.key.as_deref().map(String::from_utf8_lossy).filter(|_| subscription.ordered);
                 let group = key.map_or_else(|| id_of(&call), |key| group_of_key(&call, &key));
                 match groups.iter_mut().find(|other| other.group == group) {
@@ -168,7 +174,7 @@ impl Functions {
 
     fn keep_body(&self, subscription: &Subscription, call: &Call, body: Body) {
         let mut bodies = lock(&self.bodies);
-        // Some are for calls that another leader has made.
+        // Bodies of calls that another leader has made are never taken out.
         if bodies.len() == KEPT_BODIES {
             bodies.clear();
         }
@@ -177,13 +183,14 @@ impl Functions {
         }
     }
 
-    /// Makes the first call of a group, as its subscription is now.
+    /// Makes the first call of a group, with the current settings of its subscription.
     pub(crate) async fn call(&self, job: Job<MakeCall>) -> EffectResult<MakeCall> {
         let services = job.services();
         let subscription =
             state::subscription(services, &job.key).await?.filter(|found| found.status() == Status::Active);
         let group = state::group(services, &job.data.group).await?;
         let call = group.calls.first().cloned();
+
         let is_expired = |max_age: u64, call: &Call| {
             max_age > 0 && job.time.0.saturating_sub(call.time) > max_age && group.failed == 0 && call.redriven == 0
         };
@@ -195,6 +202,7 @@ impl Functions {
             },
             _ => no_call(Outcome::Skipped, String::new()),
         };
+
         let tried = Tried {
             call,
             group: job.data.group,
@@ -224,6 +232,7 @@ impl Functions {
             },
         };
         let body = body.ok_or_else(|| LogError::Unavailable(format!("event {id} does not exist any more")))?;
+
         Ok(WebhookRequest {
             body: body.json,
             traceparent: body.traceparent,
@@ -255,11 +264,12 @@ fn restore_before(log: &Log, time: u64) -> Option<u64> {
     log.restore_times().into_iter().map(|restore| restore.0).rfind(|restore| *restore <= time)
 }
 
-/// The record of a call. `None`: another one has its position.
+/// The record of a call. `None`: another record has its position now.
 async fn read_again(log: &Log, call: &Call) -> Result<Option<Record>, LogError> {
     if event_reader::successor(log, &call.topic, call.topic_id).is_some() {
         return Ok(None);
     }
+
     let mut records = streams::follow_partition(log, &call.topic, call.partition, call.offset, streams::OnTrim::Fail)?;
     let record = records.next().await.transpose()?.map(|found| found.record);
     Ok(record.filter(|record| {

@@ -22,11 +22,13 @@ pub(crate) fn successor(log: &Log, name: &str, old: u32) -> Option<Topic> {
 pub(crate) fn recreated(log: &Log, cursors: &[Cursor]) -> Vec<Cursor> {
     let first = cursors.iter().filter(|cursor| cursor.partition == 0);
     let topics = first.filter_map(|cursor| successor(log, &cursor.topic, cursor.topic_id));
-    let all = |Topic { name, id, partitions, .. }| {
-        let cursor = move |partition| Cursor { topic: name.clone(), partition, topic_id: id, ..Cursor::default() };
-        (0..partitions.len() as u32).map(cursor)
-    };
-    topics.flat_map(all).collect()
+    topics.flat_map(first_cursors).collect()
+}
+
+/// A cursor at offset 0 for each partition of a topic.
+fn first_cursors(Topic { name, id, partitions, .. }: Topic) -> impl Iterator<Item = Cursor> {
+    let cursor = move |partition| Cursor { topic: name.clone(), partition, topic_id: id, ..Cursor::default() };
+    (0..partitions.len() as u32).map(cursor)
 }
 
 /// The cursors of a subscription that is older than the last restore of the cluster, unless they were replaced since. The
@@ -42,12 +44,30 @@ pub(crate) fn restored(log: &Log, subscription: &Subscription) -> Vec<Cursor> {
     subscription.cursors.iter().filter_map(set_back).collect()
 }
 
-/// Index of a cursor, and the next record of its partition.
-type Next = (usize, Result<streams::PartitionRecord, LogError>);
+/// The next record of a partition.
+struct NextRecord {
+    /// Index of the partition's cursor.
+    at: usize,
+    result: Result<streams::PartitionRecord, LogError>,
+}
+
+/// The records of a partition, from its cursor on. `at`: the index of the cursor.
+fn follow(log: &Log, at: usize, cursor: &Cursor) -> BoxStream<'static, NextRecord> {
+    let records =
+        match streams::follow_partition(log, &cursor.topic, cursor.partition, cursor.offset, streams::OnTrim::Skip) {
+            Ok(records) => records,
+            Err(error) => stream::once(async move {
+                world::sleep(MISSING_TOPIC_DELAY).await;
+                Err(error)
+            })
+            .boxed(),
+        };
+    records.map(move |result| NextRecord { at, result }).boxed()
+}
 
 /// Reads the records that a subscription was not called for yet.
 pub(crate) struct EventReader {
-    records: BoxStream<'static, Next>,
+    records: BoxStream<'static, NextRecord>,
     /// Next offset to report, for each partition.
     reported: Vec<Cursor>,
     /// Next offset to read, in the same order.
@@ -59,29 +79,13 @@ pub(crate) struct EventReader {
 impl EventReader {
     /// Starts at the cursors. A topic that was deleted, or that this node does not know yet, does not delay the others.
     pub(crate) fn new(log: &Log, cursors: &[Cursor]) -> Self {
-        let follow = |(at, cursor): (usize, &Cursor)| {
-            let records = match streams::follow_partition(
-                log,
-                &cursor.topic,
-                cursor.partition,
-                cursor.offset,
-                streams::OnTrim::Skip,
-            ) {
-                Ok(records) => records,
-                Err(error) => stream::once(async move {
-                    world::sleep(MISSING_TOPIC_DELAY).await;
-                    Err(error)
-                })
-                .boxed(),
-            };
-            records.map(move |next| (at, next)).boxed()
-        };
-        let records = stream::select_all(cursors.iter().enumerate().map(follow)).boxed();
+        let partitions = cursors.iter().enumerate().map(|(at, cursor)| follow(log, at, cursor));
+        let records = stream::select_all(partitions).boxed();
         let read = cursors.iter().map(|cursor| cursor.offset).collect();
         EventReader { records, reported: cursors.to_vec(), read, missed: Vec::new() }
     }
 
-    /// Whether its last report ended at these cursors.
+    /// Whether the last report of this reader ended at these cursors.
     pub(crate) fn continues(&self, cursors: &[Cursor]) -> bool {
         self.reported == cursors
     }
@@ -93,8 +97,10 @@ impl EventReader {
     /// If a partition cannot be read any further.
     pub(crate) async fn next(&mut self) -> Result<(Cursor, Record), LogError> {
         let next = self.records.next().await;
-        let (at, next) = next.ok_or_else(|| LogError::Unavailable("all topics of the webhook have ended".into()))?;
-        let record = next?.record;
+        let NextRecord { at, result } =
+            next.ok_or_else(|| LogError::Unavailable("all topics of the webhook have ended".into()))?;
+        let record = result?.record;
+
         if record.offset > self.read[at] {
             let Cursor { topic, partition, .. } = self.reported[at].clone();
             self.missed.push(Range { topic, partition, from: self.read[at], to: record.offset });

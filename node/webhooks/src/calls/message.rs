@@ -49,12 +49,14 @@ pub(crate) fn body_of(
     if call.topic == Webhook::NAME {
         return Some(cloud_event(cluster, decoder, call, record));
     }
+
     if subscription.key.as_deref().is_some_and(|wanted| record.key.as_deref() != Some(wanted.as_bytes())) {
         return None;
     }
     if !subscription.types.is_empty() && !subscription.types.contains(&decoder.event(&record.value).name) {
         return None;
     }
+
     match format_of(formats, subscription, &call.topic) {
         Some(format) => Some((format.body)(record)?.to_string().into_bytes()),
         None => Some(cloud_event(cluster, decoder, call, record)),
@@ -82,6 +84,7 @@ fn cloud_event(cluster: &ClusterId, decoder: &Decoder, call: &Call, record: &Rec
         RecordContent::Binary(base64) => (None, "application/octet-stream", format!(r#""data_base64":"{base64}""#)),
         RecordContent::Null => (None, "application/octet-stream", r#""nullvalue":true"#.to_owned()),
     };
+
     let subject = record.key.as_deref().and_then(|key| str::from_utf8(key).ok());
     let subject = subject.filter(|key| !key.is_empty() && !key.contains(char::is_control));
     let event = CloudEvent {
@@ -96,6 +99,7 @@ fn cloud_event(cluster: &ClusterId, decoder: &Decoder, call: &Call, record: &Rec
         eventtimems: record.event_time_ms.map(|time| time.to_string()),
         datacontenttype,
     };
+
     // Serializing cannot fail: the fields are texts. The data is added as it is, with its white space.
     let attributes = serde_json::to_string(&event).unwrap_or_default();
     format!("{},{data}}}", attributes.trim_end_matches('}')).into_bytes()

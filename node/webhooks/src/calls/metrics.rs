@@ -48,7 +48,7 @@ impl CallMetrics {
 /// The number of calls without a final result, for each subscription.
 pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
     let Metric { name, help, .. } = WAITING_CALLS;
-    let gauge = |(subscription, calls): Backlog| Gauge {
+    let gauge = |Backlog { subscription, calls }| Gauge {
         name,
         help,
         labels: vec![("subscription", subscription.id)],
@@ -57,10 +57,12 @@ pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
     backlogs(&services).await.unwrap_or_default().into_iter().map(gauge).collect()
 }
 
-/// How far each subscription has come.
+/// The first undelivered offset of each subscription, in each partition that it reads.
 pub(crate) async fn consumers(services: Services) -> Vec<ConsumerOffset> {
     let mut all = Vec::new();
-    for (Subscription { id, cursors, .. }, calls) in backlogs(&services).await.unwrap_or_default() {
+    for Backlog { subscription: Subscription { id, cursors, .. }, calls } in
+        backlogs(&services).await.unwrap_or_default()
+    {
         all.extend(cursors.into_iter().map(|cursor| ConsumerOffset {
             kind: "webhook",
             name: id.clone(),
@@ -80,7 +82,10 @@ fn first_undelivered(cursor: &Cursor, pending: &[Call]) -> u64 {
 }
 
 /// A subscription, and its calls that have no final result yet.
-type Backlog = (Subscription, Vec<Call>);
+struct Backlog {
+    subscription: Subscription,
+    calls: Vec<Call>,
+}
 
 /// Empty unless this node makes the calls.
 async fn backlogs(services: &Services) -> Result<Vec<Backlog>, LogError> {
@@ -88,7 +93,7 @@ async fn backlogs(services: &Services) -> Result<Vec<Backlog>, LogError> {
     if services.log()?.partition(Webhook::NAME, 0)?.leader_term().is_some() {
         for subscription in state::subscriptions(services).await?.value {
             let calls = state::pending_calls(services, &subscription.id).await?;
-            backlogs.push((subscription, calls));
+            backlogs.push(Backlog { subscription, calls });
         }
     }
     Ok(backlogs)

@@ -73,7 +73,9 @@ const NOT_STARTED: &str = "this node has not started its webhooks";
 /// Adds the functions of the effects to a node.
 pub(crate) fn add(node: Builder, config: WebhookConfig) -> Builder {
     let shared = Arc::new(OnceLock::<Functions>::new());
-    let [reads, calls] = [shared.clone(), shared.clone()];
+    let reads = shared.clone();
+    let calls = shared.clone();
+
     node.effect(async move |job| reads.get().ok_or(NOT_STARTED)?.read(job).await)
         .effect(async move |job| calls.get().ok_or(NOT_STARTED)?.call(job).await)
         // Create the functions in a task of the node: metrics that are registered there belong to that node.
@@ -85,15 +87,27 @@ pub(crate) fn add(node: Builder, config: WebhookConfig) -> Builder {
 
 fn functions(services: Services, config: WebhookConfig) -> Functions {
     let formats = config.formats.clone();
-    let shared = Arc::new((transport::HttpTransport::new(config, services), metrics::CallMetrics::register()));
+    let http = transport::HttpTransport::new(config, services);
+    let measured = Arc::new(MeasuredTransport { http, metrics: metrics::CallMetrics::register() });
+
     let transport: Transport = Arc::new(move |request| {
-        let shared = shared.clone();
-        Box::pin(async move {
-            let ((http, metrics), began) = (&*shared, Instant::now());
-            let response = http.send(request).await;
-            metrics.record(&response, began);
-            response
-        })
+        let measured = measured.clone();
+        Box::pin(async move { measured.send(request).await })
     });
     Functions::new(transport, formats)
+}
+
+/// Sends requests over HTTP, and records their outcomes and durations.
+struct MeasuredTransport {
+    http: transport::HttpTransport,
+    metrics: metrics::CallMetrics,
+}
+
+impl MeasuredTransport {
+    async fn send(&self, request: WebhookRequest) -> WebhookResponse {
+        let began = Instant::now();
+        let response = self.http.send(request).await;
+        self.metrics.record(&response, began);
+        response
+    }
 }

@@ -1,5 +1,5 @@
 //! Reads subscriptions and their pending calls from this node's replica of the webhook service.
-//! It has applied the decision that asked for an effect.
+//! That replica has applied the decision that asked for an effect.
 use crate::{
     proto::{Call, Group, Subscription, state::State},
     rules::{MAX_SUBSCRIPTIONS, Webhook, group_prefix},

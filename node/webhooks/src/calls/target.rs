@@ -6,38 +6,64 @@ use std::net::{IpAddr, SocketAddr};
 /// Maximum length of a URL in bytes.
 const MAX_URL: usize = 2000;
 
+/// Why a receiver may not be called.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TargetError {
+    #[error("the URL is longer than {max} bytes", max = MAX_URL)]
+    TooLong,
+    #[error("invalid URL {url:?}: {reason}")]
+    InvalidUrl { url: String, reason: String },
+    #[error("the URL has no host")]
+    NoHost,
+    #[error("the URL contains a user name or password, which everybody who can list webhooks would see")]
+    HasCredentials,
+    #[error(
+        "host {host} is not in webhook.targets, nor is {with_port}: add one of them to the configuration of the nodes"
+    )]
+    HostNotAllowed { host: String, with_port: String },
+    #[error("{0} is a port of this cluster, which webhooks cannot call")]
+    ClusterPort(SocketAddr),
+    #[error("{host} has the private address {ip}: if it may be called, add the address to webhook.targets, too")]
+    PrivateAddress { host: String, ip: IpAddr },
+}
+
 /// Parses the URL of a receiver. `allowed` has hosts such as `hooks.example.com`, `*.example.com` or `10.0.0.7:8080`.
 /// `loopback` also allows this machine.
 ///
 /// # Errors
 /// If the URL is invalid, contains a password, or has a host that is not allowed.
-pub(crate) fn check(url: &str, allowed: &[String], loopback: bool) -> Result<Uri, String> {
+pub(crate) fn check(url: &str, allowed: &[String], loopback: bool) -> Result<Uri, TargetError> {
     if url.len() > MAX_URL {
-        return Err(format!("the URL is longer than {MAX_URL} bytes"));
+        return Err(TargetError::TooLong);
     }
-    let uri: Uri = url.parse().map_err(|error| format!("invalid URL {url:?}: {error}"))?;
+
+    let invalid = |reason: String| TargetError::InvalidUrl { url: url.to_owned(), reason };
+    let uri = url.parse::<Uri>().map_err(|error| invalid(error.to_string()))?;
     let default_port = match uri.scheme_str() {
         Some("http") => 80,
         Some("https") => 443,
-        _ => return Err(format!("invalid URL {url:?}: expected a URL such as https://hooks.example.com/orders")),
+        _ => return Err(invalid("expected a URL such as https://hooks.example.com/orders".into())),
     };
-    let authority = uri.authority().ok_or("the URL has no host")?;
+    let authority = uri.authority().ok_or(TargetError::NoHost)?;
     if authority.as_str().contains('@') {
-        return Err("the URL contains a user name or password, which everybody who can list webhooks would see".into());
+        return Err(TargetError::HasCredentials);
     }
+
     let host = authority.host().to_ascii_lowercase();
     let with_port = format!("{host}:{}", authority.port_u16().unwrap_or(default_port));
-    let fits = |pattern: &String, name: &str| match pattern.strip_prefix('*') {
-        Some(suffix) => name.len() > suffix.len() && name.ends_with(suffix),
-        None => pattern == name,
-    };
     let is_allowed = allowed.iter().any(|pattern| fits(pattern, &host) || fits(pattern, &with_port));
     if is_allowed || (loopback && is_loopback(&host)) {
         return Ok(uri);
     }
-    Err(format!(
-        "host {host} is not in webhook.targets, nor is {with_port}: add one of them to the configuration of the nodes"
-    ))
+    Err(TargetError::HostNotAllowed { host, with_port })
+}
+
+/// Whether a name fits a pattern, in which a leading `*` stands for one or more characters.
+fn fits(pattern: &str, name: &str) -> bool {
+    match pattern.strip_prefix('*') {
+        Some(suffix) => name.len() > suffix.len() && name.ends_with(suffix),
+        None => pattern == name,
+    }
 }
 
 /// Checks an address of the host of a valid URL. The owner of a host name can let it point to this machine or into its
@@ -52,23 +78,25 @@ pub(crate) fn check_address(
     address: SocketAddr,
     allowed: &[String],
     nodes: &[NodeAddress],
-) -> Result<(), String> {
+) -> Result<(), TargetError> {
     let address = SocketAddr::new(address.ip().to_canonical(), address.port());
     let ip = address.ip();
     let with_port = address.to_string();
     let port = format!(":{}", address.port());
+
     let mut own = nodes.iter().flat_map(|node| [&node.peer, &node.grpc, &node.http, &node.admin]);
     let is_local = ip.is_loopback() || ip.is_unspecified();
     let by_name = format!("{host}{port}");
     let is_node = |own: &str| own == with_port || own.eq_ignore_ascii_case(&by_name);
     if own.any(|own| is_node(own) || (is_local && own.ends_with(&port))) {
-        return Err(format!("{with_port} is a port of this cluster, which webhooks cannot call"));
+        return Err(TargetError::ClusterPort(address));
     }
+
     let is_listed = allowed.iter().any(|allowed| *allowed == with_port || format!("{allowed}{port}") == with_port);
     if is_public(ip) || is_listed || (ip.is_loopback() && is_loopback(host)) {
         return Ok(());
     }
-    Err(format!("{host} has the private address {ip}: if it may be called, add the address to webhook.targets, too"))
+    Err(TargetError::PrivateAddress { host: host.to_owned(), ip })
 }
 
 /// Whether an address is neither of this machine nor of its network.
@@ -163,7 +191,7 @@ mod tests {
         let nodes = [node];
         let check = |address: &str| check_address("localhost", address.parse().expect("valid"), &allowed, &nodes);
         for own in ["127.0.0.1:8001", "[::1]:8001", "0.0.0.0:8001", "127.0.0.1:7101"] {
-            assert!(check(own).is_err_and(|why| why.contains("a port of this cluster")), "{own}");
+            assert!(check(own).is_err_and(|why| why.to_string().contains("a port of this cluster")), "{own}");
         }
         assert_eq!(check("127.0.0.1:18001"), Ok(()));
     }
@@ -175,7 +203,10 @@ mod tests {
         let nodes = [node];
         let check = |host, address: &str| check_address(host, address.parse().expect("valid"), &allowed, &nodes);
         for (host, address) in [("hooks.example.com", "10.0.0.7:8000"), ("Node-1", "10.0.0.7:7100")] {
-            assert!(check(host, address).is_err_and(|why| why.contains("a port of this cluster")), "{host}");
+            assert!(
+                check(host, address).is_err_and(|why| why.to_string().contains("a port of this cluster")),
+                "{host}"
+            );
         }
         assert_eq!(check("10.0.0.7", "10.0.0.7:9000"), Ok(()));
     }

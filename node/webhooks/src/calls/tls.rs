@@ -12,6 +12,7 @@ pub(crate) fn config(own: &[CertificateDer<'static>]) -> ClientConfig {
         tracing::warn!(?errors, "this machine trusts no certificate authorities: https receivers need webhook.ca_file");
     }
     roots.add_parsable_certificates(own.iter().cloned());
+
     #[expect(deprecated, reason = "builds with only a C compiler; lacks post-quantum key exchange")]
     let provider = ring::default_provider();
     let builder = ClientConfig::builder_with_provider(Arc::new(provider));

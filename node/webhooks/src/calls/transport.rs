@@ -53,13 +53,15 @@ impl HttpTransport {
 
     fn client(&self) -> &Client<HttpsConnector<Connector>, Full<Bytes>> {
         self.client.get_or_init(|| {
-            let (config, services) = (self.config.clone(), self.services.clone());
+            let config = self.config.clone();
+            let services = self.services.clone();
             let connector = service_fn(move |uri: Uri| {
                 let nodes = services.log().map(Log::nodes).unwrap_or_default();
                 connect(uri, config.clone(), nodes)
             });
             let https = HttpsConnectorBuilder::new().with_tls_config(tls::config(&self.config.authorities));
             let connector = https.https_or_http().enable_http1().wrap_connector(Connector::new(connector));
+
             let mut builder = Client::builder(TokioExecutor::new());
             builder.pool_max_idle_per_host(16).pool_idle_timeout(IDLE_TIMEOUT).pool_timer(TokioTimer::new());
             builder.build(connector)
@@ -78,7 +80,8 @@ impl HttpTransport {
 
     async fn call(&self, request: WebhookRequest) -> Result<WebhookResponse, String> {
         let WebhookRequest { url, id, timestamp, secrets, content_type, traceparent, body } = request;
-        let uri = target::check(&url, &self.config.targets, self.config.loopback)?;
+        let uri = target::check(&url, &self.config.targets, self.config.loopback).map_err(|error| error.to_string())?;
+
         let mut request = Request::post(uri)
             .header(header::CONTENT_TYPE, content_type)
             .header(header::USER_AGENT, concat!("corduroy/", env!("CARGO_PKG_VERSION")))
@@ -88,21 +91,26 @@ impl HttpTransport {
             request = request.header("traceparent", traceparent);
         }
         if !secrets.is_empty() {
-            let sign = |name: &String| {
-                let secret = self.config.secrets.get(name);
-                secret
-                    .map(|secret| secret.sign(&id, timestamp, &body))
-                    .ok_or(format!("secret {name} is not in webhook.secrets of this node"))
-            };
-            let signatures = secrets.iter().map(sign).collect::<Result<Vec<_>, _>>()?;
-            request = request.header(signature::SIGNATURE, signatures.join(" "));
+            request = request.header(signature::SIGNATURE, self.sign(&secrets, &id, timestamp, &body)?);
         }
         let request = request.body(Full::from(body)).map_err(|error| error.to_string())?;
+
         let answer = self.client().request(request).await.map_err(|error| root_cause(&error))?;
         let (parts, rest) = answer.into_parts();
         // Only the status matters. The body is read in the background and ignored.
         drop(tokio::spawn(timeout(BODY_TIMEOUT, Limited::new(rest, MAX_BODY).collect())));
         Ok(response_of(parts.status, &parts.headers, SystemTime::now()))
+    }
+
+    /// The signatures of a request, one for each named secret, separated by spaces.
+    fn sign(&self, secrets: &[String], id: &str, timestamp: u64, body: &[u8]) -> Result<String, String> {
+        let mut signatures = Vec::new();
+        for name in secrets {
+            let secret = self.config.secrets.get(name);
+            let secret = secret.ok_or_else(|| format!("secret {name} is not in webhook.secrets of this node"))?;
+            signatures.push(secret.sign(id, timestamp, body));
+        }
+        Ok(signatures.join(" "))
     }
 }
 
@@ -114,6 +122,7 @@ async fn connect(uri: Uri, config: WebhookConfig, nodes: Vec<NodeAddress>) -> Re
     for address in &addresses {
         target::check_address(host, *address, &config.targets, &nodes)?;
     }
+
     // Uses the addresses that were checked: another lookup could return others.
     let resolver = service_fn(move |_: Name| ready(Ok::<_, Infallible>(addresses.clone().into_iter())));
     let mut connector = HttpConnector::new_with_resolver(resolver);
@@ -136,6 +145,7 @@ fn response_of(status: StatusCode, headers: &HeaderMap, now: SystemTime) -> Webh
         StatusCode::GONE => Outcome::Gone,
         _ => Outcome::Failed,
     };
+
     let is_busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
     let after = headers.get(header::RETRY_AFTER).filter(|_| is_busy).and_then(|value| value.to_str().ok());
     WebhookResponse {

@@ -13,6 +13,7 @@ pub(crate) fn subscription(state: Option<pb::Subscription>, event: &Event) -> Op
         Event::SubscriptionDeleted(_) => return None,
         _ => state?,
     };
+
     match event {
         Event::SubscriptionChanged(changed) => {
             known.status = changed.status;
@@ -30,10 +31,12 @@ pub(crate) fn subscription(state: Option<pb::Subscription>, event: &Event) -> Op
             }
             known.cursors.retain(|old| reported.recreated.iter().all(|new| new.topic != old.topic));
             known.cursors.extend(reported.recreated.iter().cloned());
+
             known.delivered = known.delivered.saturating_add(reported.delivered);
             known.attempts.extend(reported.attempts.iter().cloned());
             let old = known.attempts.len().saturating_sub(MAX_ATTEMPTS);
             known.attempts.drain(..old);
+
             if reported.gone {
                 known.status = Status::Paused.into();
                 known.reason = "the receiver answered 410 Gone".into();
@@ -47,11 +50,6 @@ pub(crate) fn subscription(state: Option<pb::Subscription>, event: &Event) -> Op
 /// Applies an event to a group. `None`: it has no pending calls and is not blocked by a dead letter, so it is deleted.
 pub(crate) fn group(state: Option<pb::Group>, event: &Event, at: At) -> Option<pb::Group> {
     let mut group = state.unwrap_or_default();
-    // The next call starts without failures.
-    let reset = |group: &mut pb::Group| {
-        (group.failed, group.waits, group.due) = (0, false, 0);
-        group.result.clear();
-    };
     match event {
         Event::SubscriptionDeleted(_) => return None,
         Event::TestRequested(_) => {
@@ -61,25 +59,38 @@ pub(crate) fn group(state: Option<pb::Group>, event: &Event, at: At) -> Option<p
         Event::CallsQueued(queued) => group.calls.extend(queued.calls.iter().cloned()),
         Event::CallFailed(failed) => {
             group.failed = group.failed.saturating_add(1);
-            (group.waits, group.due) = (true, failed.due);
+            group.waits = true;
+            group.due = failed.due;
             group.result.clone_from(&failed.result);
         }
-        Event::CallDue(_) => (group.waits, group.due) = (false, 0),
+        Event::CallDue(_) => {
+            group.waits = false;
+            group.due = 0;
+        }
         Event::CallPostponed(_) => group.waits = true,
         Event::CallDelivered(_) | Event::CallGivenUp(_) => {
             if !group.calls.is_empty() {
                 group.calls.remove(0);
             }
-            reset(&mut group);
+            clear_failures(&mut group);
             group.parked = matches!(event, Event::CallGivenUp(pb::CallGivenUp { parks: true, .. }));
         }
         Event::CallRedriven(redriven) => {
             group.calls.splice(0..0, redriven.call.clone());
-            reset(&mut group);
+            clear_failures(&mut group);
             group.parked = false;
         }
         Event::GroupReleased(_) => group.parked = false,
         Event::SubscriptionCreated(_) | Event::SubscriptionChanged(_) | Event::Reported(_) => {}
     }
+
     (group.parked || !group.calls.is_empty()).then_some(group)
+}
+
+/// Lets the next call of a group start without failures.
+fn clear_failures(group: &mut pb::Group) {
+    group.failed = 0;
+    group.waits = false;
+    group.due = 0;
+    group.result.clear();
 }

@@ -126,7 +126,7 @@ impl Effect for ReadEvents {
     const CONCURRENCY: usize = usize::MAX;
     type Service = Webhook;
 
-    /// It only reads.
+    /// The effect only reads, so it needs no id.
     fn id(&self) -> String {
         String::new()
     }
@@ -187,6 +187,7 @@ impl Service for Webhook {
 
     fn evolve(state: &mut Option<pb::State>, key: &str, event: &pb::Event, at: At) {
         let Some(event) = &event.event else { return };
+
         let before = state.take().and_then(|state| state.state);
         let after = if is_group(key) {
             let group = before.and_then(|state| if let State::Group(group) = state { Some(group) } else { None });
@@ -246,6 +247,7 @@ fn change_group(head: &Head<'_, Webhook>, key: &str, event: Event, cx: &mut Deci
     let has_effect =
         before.as_ref().is_some_and(is_due) && !matches!(event, Event::CallDelivered(_) | Event::CallGivenUp(_));
     let after = evolve::group(before, &event, At { offset: 0, time: cx.now() });
+
     if !has_effect && after.as_ref().is_some_and(is_due) {
         call(key, cx);
     }

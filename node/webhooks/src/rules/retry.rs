@@ -19,16 +19,30 @@ pub(crate) fn report(
     report: &pb::Report,
     cx: &mut Decide<'_, Webhook>,
 ) -> Result<(), Refusal> {
-    let subscription = find(head, key)?;
+    check_cursors(&find(head, key)?, report)?;
+
+    let pb::Report { ranges, groups, attempts, recreated } = report.clone();
+    emit(cx, key, Event::Reported(pb::Reported { ranges, attempts, recreated, ..pb::Reported::default() }));
+    for pb::GroupReport { group, calls } in groups {
+        change_group(head, &format!("{}{group}", group_prefix(key)), Event::CallsQueued(pb::CallsQueued { calls }), cx);
+    }
+
+    cx.effect(ReadEvents);
+    Ok(())
+}
+
+/// Refuses a report that does not continue at the cursors of the subscription.
+fn check_cursors(subscription: &pb::Subscription, report: &pb::Report) -> Result<(), Refusal> {
     for range in &report.ranges {
         let is_of = |cursor: &&pb::Cursor| (&cursor.topic, cursor.partition) == (&range.topic, range.partition);
         let at = subscription.cursors.iter().find(is_of).map(|cursor| cursor.offset);
         if at != Some(range.from) || range.to < range.from {
-            let (topic, partition, from) = (&range.topic, range.partition, range.from);
+            let pb::Range { topic, partition, from, .. } = range;
             let why = format!("the report begins at offset {from} of {topic}/{partition}, but the cursor is {at:?}");
             return Err(Refusal::new("cursor-moved", why));
         }
     }
+
     let origin = |cursor: &pb::Cursor| (cursor.topic_id, cursor.restored_at);
     let is_outdated =
         |new: &&pb::Cursor| subscription.cursors.iter().any(|old| old.topic == new.topic && origin(old) >= origin(new));
@@ -36,12 +50,6 @@ pub(crate) fn report(
         let why = format!("the cursors of {} already belong to topic {} or a later one", new.topic, new.topic_id);
         return Err(Refusal::new("cursor-moved", why));
     }
-    let pb::Report { ranges, groups, attempts, recreated } = report.clone();
-    emit(cx, key, Event::Reported(pb::Reported { ranges, attempts, recreated, ..pb::Reported::default() }));
-    for pb::GroupReport { group, calls } in groups {
-        change_group(head, &format!("{}{group}", group_prefix(key)), Event::CallsQueued(pb::CallsQueued { calls }), cx);
-    }
-    cx.effect(ReadEvents);
     Ok(())
 }
 
@@ -56,6 +64,7 @@ pub(crate) fn tried(
     let subscription = find(head, id)?;
     let key = &tried.group;
     let Some(group) = find_group(head, key).filter(is_due) else { return Ok(()) };
+
     let outcome = tried.outcome();
     let is_resumed = outcome == Outcome::Skipped && subscription.status() == pb::Status::Active;
     let Some(call) = group.calls.first().filter(|first| tried.call.as_ref() == Some(*first) && !is_resumed) else {
@@ -63,6 +72,7 @@ pub(crate) fn tried(
         super::call(key, cx);
         return Ok(());
     };
+
     cx.follows_from(event_of(call));
     let result = tried.result.clone();
     if outcome != Outcome::Skipped {
@@ -74,6 +84,7 @@ pub(crate) fn tried(
         };
         emit(cx, id, Event::Reported(reported));
     }
+
     // Neither a test nor a redriven call is retried.
     let is_test = call.topic == Webhook::NAME;
     let pause = retry.get(group.failed as usize).filter(|_| !is_test && call.redriven == 0);
@@ -106,7 +117,7 @@ fn event_of(call: &pb::Call) -> EventPosition<'_> {
     EventPosition { topic: &call.topic, partition: call.partition, offset: call.offset, time: Timestamp(call.time) }
 }
 
-/// Adds a dead letter. To redrive it makes one more call.
+/// Adds a dead letter. Redriving it makes one more call.
 fn add_dead_letter(
     subscription: &pb::Subscription,
     key: &str,
@@ -120,6 +131,7 @@ fn add_dead_letter(
     let tries = tries.saturating_add(failed);
     let next = pb::Call { redriven: redriven.saturating_add(1), tries, ..call.clone() };
     let again = pb::Again { subscription: subscription.id.clone(), call: Some(next) };
+
     let source = Some(event_of(call));
     let command = &pb::Command { command: Some(Command::Again(again)) };
     cx.add_dead_letter(NewDeadLetter { key, command, source, kind, error, tries, redriven });
@@ -135,7 +147,7 @@ fn give_up(key: &str, result: String, parks: bool, cx: &mut Decide<'_, Webhook>)
     Event::CallGivenUp(pb::CallGivenUp { result, parks })
 }
 
-/// Unblocks a group whose dead letter was discarded. After a redrive it is not blocked any more, and the
+/// Unblocks a group whose dead letter was discarded. After a redrive the group is not blocked any more, and the
 /// redriven call is the first one.
 pub(crate) fn release(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, Webhook>) {
     if find_group(head, key).is_some_and(|group| group.parked) {
@@ -148,6 +160,7 @@ pub(crate) fn again(head: &Head<'_, Webhook>, key: &str, again: &pb::Again, cx: 
     if find(head, subscription_of(key)).is_err() {
         return cx.fault(format!("webhook {} was deleted: discard this dead letter", again.subscription));
     }
+
     if let Some(call) = &again.call {
         cx.follows_from(event_of(call));
     }

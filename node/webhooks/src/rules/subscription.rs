@@ -25,12 +25,14 @@ pub(crate) fn create(
         reply(key, cx);
         return Ok(());
     }
+
     // Subscription ids sort before groups.
     let others = head.scan("").take_while(|other| !is_group(&other.key)).count();
     if others >= MAX_SUBSCRIPTIONS {
         let reason = format!("there are already {MAX_SUBSCRIPTIONS} webhooks, the maximum: delete one first");
         return Err(Refusal::rule("", reason));
     }
+
     let created = pb::Subscription { id: key.into(), created_at: cx.now().0, ..wanted.clone() };
     emit(cx, key, Event::SubscriptionCreated(created));
     cx.effect(ReadEvents);
@@ -55,11 +57,13 @@ pub(crate) fn change(
         url: change.url.as_ref().unwrap_or(&before.url).clone(),
         secrets: secrets.clone(),
     };
+
     let same = (after.status, &after.reason, &after.url, &after.secrets)
         == (before.status, &before.reason, &before.url, &before.secrets);
     if !same {
         emit(cx, key, Event::SubscriptionChanged(after));
     }
+
     // A client that resumes a subscription expects the receiver to work again, so all retries are due now.
     if change.status == Some(Status::Active.into()) {
         for Row { key: group, state } in head.scan(&group_prefix(key)) {
@@ -83,6 +87,7 @@ pub(crate) fn delete(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, We
     if key != prefix {
         find(head, key)?;
     }
+
     let mut groups = Vec::new();
     for Row { key: group, .. } in head.scan(&prefix).take(MAX_DELETED_GROUPS) {
         cx.timer_for(&group, RETRY_TIMER).cancel();
@@ -92,6 +97,7 @@ pub(crate) fn delete(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, We
         cx.timer_for(&prefix, "delete")
             .after(Duration::ZERO, pb::Command { command: Some(Command::Delete(pb::Delete {})) });
     }
+
     emit(cx, key, Event::SubscriptionDeleted(pb::SubscriptionDeleted { id, groups }));
     Ok(())
 }
@@ -102,6 +108,7 @@ pub(crate) fn test(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, Webh
     if found.status() == Status::Paused {
         return Err(Refusal::rule("state", "the webhook is paused: resume it first"));
     }
+
     let group = format!("{}test-{:016x}", group_prefix(key), cx.random());
     call(&group, cx);
     emit(cx, key, Event::TestRequested(pb::TestRequested { subscription: found.id, group }));

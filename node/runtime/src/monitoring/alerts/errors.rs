@@ -51,6 +51,13 @@ pub(crate) struct ErrorGroups {
     groups: BTreeMap<String, ErrorGroup>,
 }
 
+/// The result of [`ErrorGroups::new_alerts`].
+pub(crate) struct NewAlerts {
+    pub(crate) alerts: Vec<Alert>,
+    /// All dead letters up to this number are known to be counted.
+    pub(crate) counted: u64,
+}
+
 impl ErrorGroups {
     /// Reads the topic up to its current end, or without a majority up to the end that a replica knows.
     ///
@@ -65,10 +72,12 @@ impl ErrorGroups {
         if log.topic(TOPIC).is_none() {
             return Ok(());
         }
+
         let end = match log.offsets(TOPIC, 0, Consistency::Linearizable).await {
             Ok(kept) => kept.end,
             Err(_) => log.offsets(TOPIC, 0, Consistency::Stale).await?.end,
         };
+
         let mut subscription = log.subscribe(TOPIC, 0, self.next)?;
         while self.next < end {
             let records = match subscription.next().await {
@@ -97,6 +106,7 @@ impl ErrorGroups {
         if alert.fingerprint == fingerprint(alert.kind, &alert.service, OTHERS) {
             alert.text = OTHERS.into();
         }
+
         let Alert { fingerprint, kind, service, text, count, first_at, last_at, node, letters } = alert;
         let group = self.groups.entry(fingerprint.clone()).or_insert_with(|| {
             let text = text.clone();
@@ -104,6 +114,7 @@ impl ErrorGroups {
             let letters = BTreeMap::new();
             ErrorGroup { fingerprint, kind, service, text, count: 0, first_at, last_at, nodes, letters }
         });
+
         if let Some(DeadLetterRange { partition, after, last }) = letters {
             let counted = group.letters.entry(partition).or_default();
             // Another leader has reported the same dead letters.
@@ -112,26 +123,30 @@ impl ErrorGroups {
             }
             *counted = last;
         }
+
         group.count = group.count.saturating_add(count);
         group.first_at = group.first_at.min(first_at);
         group.nodes.insert(node);
         if last_at >= group.last_at {
-            (group.last_at, group.text) = (last_at, text);
+            group.last_at = last_at;
+            group.text = text;
         }
     }
 
     /// Creates the alerts for dead letters of a partition that no group counts yet. `counted`: all dead letters up to
-    /// this number are known to be counted. Also returns its new value.
+    /// this number are known to be counted.
     pub(crate) fn new_alerts(
         &self,
         node: NodeId,
-        (service, partition): (&str, u32),
+        service: &str,
+        partition: u32,
         letters: &DeadLetters,
         mut counted: u64,
-    ) -> (Vec<Alert>, u64) {
+    ) -> NewAlerts {
         let partition = format!("{service}-{partition}");
         let mut alerts = BTreeMap::<String, Alert>::new();
         let mut room = MAX_GROUPS.saturating_sub(self.groups.len());
+
         for (number, letter) in letters.range(counted + 1..) {
             let text = format!("{}: {}", letter.reason, letter.error);
             let mut fingerprint = fingerprint(AlertKind::DeadLetter, service, &text);
@@ -141,12 +156,14 @@ impl ErrorGroups {
                     None => fingerprint = super::alert::fingerprint(AlertKind::DeadLetter, service, OTHERS),
                 }
             }
+
             let after = self.groups.get(&fingerprint).and_then(|group| group.letters.get(&partition)).copied();
             let after = after.unwrap_or_default();
             if *number <= after {
                 counted = if alerts.is_empty() { *number } else { counted };
                 continue;
             }
+
             let alert = alerts.entry(fingerprint.clone()).or_insert_with(|| Alert {
                 fingerprint,
                 kind: AlertKind::DeadLetter,
@@ -159,12 +176,14 @@ impl ErrorGroups {
                 letters: Some(DeadLetterRange { partition: partition.clone(), after, last: *number }),
             });
             alert.count += 1;
-            (alert.text, alert.last_at) = (truncated(&text), to_timestamp(letter.last).max(alert.last_at));
+            alert.text = truncated(&text);
+            alert.last_at = to_timestamp(letter.last).max(alert.last_at);
             if let Some(range) = &mut alert.letters {
                 range.last = *number;
             }
         }
-        (alerts.into_values().collect(), counted)
+
+        NewAlerts { alerts: alerts.into_values().collect(), counted }
     }
 
     /// All groups, those with the latest errors first.
@@ -202,7 +221,7 @@ mod tests {
     }
 
     fn new_alerts(errors: &ErrorGroups, node: NodeId, partition: u32, letters: &DeadLetters) -> Vec<Alert> {
-        errors.new_alerts(node, ("seats", partition), letters, 0).0
+        errors.new_alerts(node, "seats", partition, letters, 0).alerts
     }
 
     fn counts(errors: &ErrorGroups) -> Vec<(String, u64)> {
@@ -222,8 +241,8 @@ mod tests {
         assert_eq!(counts(&errors), [("fault: order 7 is lost".into(), 4), ("fault: order 6 is late".into(), 3)]);
         assert_eq!(new_alerts(&errors, 1, 0, &letters(1..8)), []);
         // Counted dead letters are skipped, later ones are not.
-        assert_eq!(errors.new_alerts(1, ("seats", 0), &letters(1..8), 0).1, 7);
-        let (later, counted) = errors.new_alerts(1, ("seats", 0), &letters(1..10), 7);
+        assert_eq!(errors.new_alerts(1, "seats", 0, &letters(1..8), 0).counted, 7);
+        let NewAlerts { alerts: later, counted } = errors.new_alerts(1, "seats", 0, &letters(1..10), 7);
         assert_eq!((later.iter().map(|alert| alert.count).sum::<u64>(), counted), (2, 7));
         // Each partition has its own numbers.
         new_alerts(&errors, 1, 1, &letters(2..3)).into_iter().for_each(|alert| errors.add(alert));

@@ -47,7 +47,8 @@ impl PendingAlerts {
                 known.count += alert.count;
                 known.first_at = known.first_at.min(alert.first_at);
                 if alert.last_at >= known.last_at {
-                    (known.last_at, known.text) = (alert.last_at, alert.text);
+                    known.last_at = alert.last_at;
+                    known.text = alert.text;
                 }
             } else if pending.len() < MAX_PENDING {
                 pending.insert(alert.fingerprint.clone(), alert);

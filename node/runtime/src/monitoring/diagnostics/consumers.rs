@@ -8,6 +8,7 @@ use futures::future::{BoxFuture, join_all};
 use std::{
     cmp::Reverse,
     collections::{HashMap, HashSet},
+    ops::Range,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -15,7 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// Positions in one answer, at most. With the longest names they have 3.8 MB.
 const MAX_POSITIONS: usize = 7000;
-/// Time to ask where a source ends, and again to read the times of all oldest unread records. The rest is unknown.
+/// Time to ask where a source ends, and again to read the times of all oldest unread records. What takes longer is reported as unknown.
 const TIME_LIMIT: Duration = Duration::from_millis(500);
 
 pub(crate) type ListConsumers = Arc<dyn Fn(Services) -> BoxFuture<'static, Vec<ConsumerOffset>> + Send + Sync>;
@@ -24,11 +25,34 @@ pub(crate) type ListConsumers = Arc<dyn Fn(Services) -> BoxFuture<'static, Vec<C
 pub(crate) struct Consumers {
     of_program: Mutex<Vec<ListConsumers>>,
     /// The log times of the oldest unread records at the last question. So a consumer that has stopped costs one read.
-    times: Mutex<HashMap<(PartitionId, Offset), Timestamp>>,
+    times: Mutex<HashMap<RecordId, Timestamp>>,
+}
+
+/// The positions that one node reports.
+pub(super) struct Positions {
+    pub(super) furthest_behind: Vec<ConsumerPosition>,
+    /// Number of the other positions.
+    pub(super) omitted: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct RecordId {
+    partition: PartitionId,
+    offset: Offset,
 }
 
 /// A position, and the first record from there on that is kept.
-type Unread = (ConsumerPosition, (PartitionId, Offset));
+struct Unread {
+    position: ConsumerPosition,
+    first: RecordId,
+}
+
+/// A partition that consumers read.
+struct Source {
+    id: PartitionId,
+    /// The offsets that it keeps. `None`: unknown.
+    bounds: Option<Range<Offset>>,
+}
 
 impl Consumers {
     pub(crate) fn add(&self, list: ListConsumers) {
@@ -37,73 +61,78 @@ impl Consumers {
 
     async fn of_program(&self, services: &Services) -> impl Iterator<Item = ConsumerPosition> + use<> {
         let lists: Vec<_> = lock(&self.of_program).iter().map(|list| list(services.clone())).collect();
-        let position = |ConsumerOffset { kind, name, topic, partition, offset }| ConsumerPosition {
-            kind: kind.into(),
-            name,
-            topic,
-            source: partition,
-            offset,
-            ..Default::default()
-        };
-        join_all(lists).await.concat().into_iter().map(position)
+        join_all(lists).await.concat().into_iter().map(to_position)
     }
 
-    /// The positions that are furthest behind, and the number of the others.
-    pub(super) async fn positions(&self, log: &Log, services: &Services) -> (Vec<ConsumerPosition>, u64) {
+    /// The positions of the consumers that this node reports.
+    pub(super) async fn positions(&self, log: &Log, services: &Services) -> Positions {
         let led: Vec<Partition> = log.partitions().into_iter().filter(|here| here.leader_term().is_some()).collect();
         let mut running = of_services(log, &services.registry, &led);
         running.extend(self.of_program(services).await);
         let mut all = with_bounds(log, running).await;
+
         let mut omitted = 0;
         for partition in &led {
             all.extend(of_cursors(partition).await);
             if all.len() > MAX_POSITIONS {
-                all.sort_by_key(|(position, _)| (position.kind == "cursor", Reverse(position.lag)));
+                all.sort_by_key(|Unread { position, .. }| (position.kind == "cursor", Reverse(position.lag)));
                 omitted += all.drain(MAX_POSITIONS..).count() as u64;
             }
         }
-        all.sort_by_key(|(position, _)| Reverse(position.lag));
+        all.sort_by_key(|unread| Reverse(unread.position.lag));
 
+        self.add_lag_times(log, &mut all).await;
+        Positions { furthest_behind: all.into_iter().map(|unread| unread.position).collect(), omitted }
+    }
+
+    /// Sets the age of the oldest unread record in each position that lags, as far as [`TIME_LIMIT`] allows.
+    async fn add_lag_times(&self, log: &Log, all: &mut [Unread]) {
         let known = lock(&self.times).clone();
-        let mut times = HashMap::new();
+        let mut times: HashMap<RecordId, Timestamp> = HashMap::new();
         let deadline = Instant::now() + TIME_LIMIT;
-        for (position, first) in all.iter_mut().filter(|(position, _)| position.lag > Some(0)) {
+
+        for Unread { position, first } in all.iter_mut().filter(|unread| unread.position.lag > Some(0)) {
             let mut time = times.get(first).or(known.get(first)).copied();
             if time.is_none() && Instant::now() < deadline {
-                time = timeout_at(deadline, time_of(log, position, first.1)).await.ok().flatten();
+                time = timeout_at(deadline, time_of(log, position, first.offset)).await.ok().flatten();
             }
             times.extend(time.map(|time| (*first, time)));
             position.lag_time = time.map(|time| log.env().clock.now().0.saturating_sub(time.0));
         }
+
         *lock(&self.times) = times;
-        (all.into_iter().map(|(position, _)| position).collect(), omitted)
     }
 }
 
-/// Completes a position. `bounds`: the start and the end of what it reads, if they are known.
-fn unread(position: ConsumerPosition, source: PartitionId, bounds: Option<(Offset, Offset)>) -> Unread {
-    let first = bounds.map_or(0, |(start, _)| start).max(position.offset);
-    let lag = bounds.map(|(_, end)| end.saturating_sub(first));
+fn to_position(ConsumerOffset { kind, name, topic, partition, offset }: ConsumerOffset) -> ConsumerPosition {
+    ConsumerPosition { kind: kind.into(), name, topic, source: partition, offset, ..Default::default() }
+}
+
+/// Completes a position with its lag, and with the number of records that it has missed.
+fn unread(position: ConsumerPosition, source: &Source) -> Unread {
+    let first = source.bounds.as_ref().map_or(0, |kept| kept.start).max(position.offset);
+    let lag = source.bounds.as_ref().map(|kept| kept.end.saturating_sub(first));
     let lag_time = lag.filter(|lag| *lag == 0);
-    (ConsumerPosition { lag, lag_time, missed: first - position.offset, ..position }, (source, first))
+    Unread {
+        position: ConsumerPosition { lag, lag_time, missed: first - position.offset, ..position },
+        first: RecordId { partition: source.id, offset: first },
+    }
 }
 
 async fn of_cursors(partition: &Partition) -> Vec<Unread> {
     let cursors = partition.cursors(Consistency::Stale).await.unwrap_or_default();
     let info = partition.info();
-    let position = |(name, cursor): (String, corduroy_log::Cursor)| {
-        let topic = info.topic.clone();
-        let position = ConsumerPosition {
-            kind: "cursor".into(),
-            name,
-            topic,
-            source: info.partition,
-            offset: cursor.offset,
-            ..Default::default()
-        };
-        unread(position, info.id, Some((info.start, info.end)))
-    };
-    cursors.into_iter().map(position).collect()
+    let source = Source { id: info.id, bounds: Some(info.start..info.end) };
+
+    let positions = cursors.into_iter().map(|(name, cursor)| ConsumerPosition {
+        kind: "cursor".into(),
+        name,
+        topic: info.topic.clone(),
+        source: info.partition,
+        offset: cursor.offset,
+        ..Default::default()
+    });
+    positions.map(|position| unread(position, &source)).collect()
 }
 
 fn of_services(log: &Log, registry: &Registry, led: &[Partition]) -> Vec<ConsumerPosition> {
@@ -131,11 +160,12 @@ async fn with_bounds(log: &Log, positions: Vec<ConsumerPosition>) -> Vec<Unread>
     let ask = |(topic, number): (String, u32)| async move {
         let id = PartitionId::new(log.topic(&topic)?.id, number);
         let bounds = timeout(TIME_LIMIT, log.offsets(&topic, number, Consistency::Stale)).await;
-        Some(((topic, number), (id, bounds.ok().and_then(Result::ok).map(|kept| (kept.start, kept.end)))))
+        Some(((topic, number), Source { id, bounds: bounds.ok().and_then(Result::ok) }))
     };
     let sources: HashSet<_> = positions.iter().map(source_of).collect();
     let known: HashMap<_, _> = join_all(sources.into_iter().map(ask)).await.into_iter().flatten().collect();
-    let complete = |position| known.get(&source_of(&position)).map(|(id, bounds)| unread(position, *id, *bounds));
+
+    let complete = |position| known.get(&source_of(&position)).map(|source| unread(position, source));
     positions.into_iter().filter_map(complete).collect()
 }
 

@@ -14,9 +14,21 @@ const MAX_DAYS: f64 = 36_500.0;
 
 type Sizes = BTreeMap<String, TopicSize>;
 
-/// The last two samples, each with the uptime of the node, oldest first.
+/// The last two samples, oldest first.
 #[derive(Default)]
-pub(super) struct Growth(Vec<(Duration, Sizes)>);
+pub(super) struct Growth(Vec<Sample>);
+
+struct Sample {
+    /// Uptime of the node when the sizes were measured.
+    uptime: Duration,
+    sizes: Sizes,
+}
+
+/// The settings of a topic that limit its size on one node.
+pub(super) struct TopicLimits {
+    pub(super) retention: Retention,
+    pub(super) partitions: u64,
+}
 
 fn bytes(size: &TopicSize) -> u64 {
     size.log_bytes + size.state_bytes
@@ -30,32 +42,32 @@ fn on_disk(record_bytes: u64, size: &TopicSize) -> u64 {
 
 impl Growth {
     pub(super) fn sample(&mut self, now: Duration, sizes: impl FnOnce() -> Sizes) {
-        if self.0.last().is_none_or(|(at, _)| now >= *at + SAMPLE_INTERVAL) {
+        if self.0.last().is_none_or(|last| now >= last.uptime + SAMPLE_INTERVAL) {
             self.0.drain(..self.0.len().saturating_sub(1));
-            self.0.push((now, sizes()));
+            self.0.push(Sample { uptime: now, sizes: sizes() });
         }
     }
 
-    /// `retention` returns that of a topic, and its number of partitions. `None`: there is no sample yet.
+    /// Forecasts the growth of the disk. `limits_of` looks a topic up by its name. Returns `None` if there is no sample yet.
     pub(super) fn forecast(
         &self,
         now: Duration,
         sizes: &Sizes,
         disk: &DiskSpace,
-        retention: impl Fn(&str) -> Option<(Retention, u64)>,
+        limits_of: impl Fn(&str) -> Option<TopicLimits>,
     ) -> Option<DiskGrowth> {
-        let (at, before) = self.0.first()?;
-        let observed = now.saturating_sub(*at);
-        let growth = |(topic, size): (&String, &TopicSize)| {
-            let grown = bytes(size) as f64 - before.get(topic).map_or(0, bytes) as f64;
+        let before = self.0.first()?;
+        let observed = now.saturating_sub(before.uptime);
+
+        let mut topics = Vec::new();
+        for (topic, size) in sizes {
+            let grown = bytes(size) as f64 - before.sizes.get(topic).map_or(0, bytes) as f64;
             let per_second = grown / observed.max(MIN_OBSERVED).as_secs_f64();
-            let (Retention { age, bytes: limit }, partitions) = retention(topic).unwrap_or((Retention::ALL, 1));
-            let by_size = limit.map(|limit| on_disk((limit / partitions).saturating_mul(size.replicas.into()), size));
-            let by_age = age.map(|age| (per_second * age.as_secs_f64()) as u64);
-            let limit = by_size.into_iter().chain(by_age).min().map(|limit| limit.saturating_add(size.state_bytes));
-            TopicGrowth { topic: topic.clone(), bytes: bytes(size), bytes_per_day: (per_second * DAY) as i64, limit }
-        };
-        let topics: Vec<TopicGrowth> = sizes.iter().map(growth).collect();
+            let limit = limits_of(topic).and_then(|limits| final_size(&limits, size, per_second));
+            let bytes_per_day = (per_second * DAY) as i64;
+            topics.push(TopicGrowth { topic: topic.clone(), bytes: bytes(size), bytes_per_day, limit });
+        }
+
         let seconds_left = days_left(&topics, disk.free.saturating_sub(disk.low)).map(|days| (days * DAY) as u64);
         Some(DiskGrowth {
             free_bytes: disk.free,
@@ -67,18 +79,38 @@ impl Growth {
     }
 }
 
-/// Until the topics have grown by `room` bytes, each up to its limit.
-fn days_left(topics: &[TopicGrowth], room: u64) -> Option<f64> {
-    let growing = topics.iter().filter(|topic| topic.bytes_per_day > 0);
-    let rate_and_days = |topic: &TopicGrowth| {
+/// The size at which its retention ends the growth of a topic. `None`: the topic keeps all records.
+fn final_size(limits: &TopicLimits, size: &TopicSize, bytes_per_second: f64) -> Option<u64> {
+    let Retention { age, bytes: limit } = limits.retention;
+    let by_size = limit.map(|limit| on_disk((limit / limits.partitions).saturating_mul(size.replicas.into()), size));
+    let by_age = age.map(|age| (bytes_per_second * age.as_secs_f64()) as u64);
+    by_size.into_iter().chain(by_age).min().map(|limit| limit.saturating_add(size.state_bytes))
+}
+
+/// A topic that grows.
+struct GrowingTopic {
+    /// Bytes per day.
+    rate: f64,
+    /// Days until the topic reaches its limit.
+    days: f64,
+}
+
+impl GrowingTopic {
+    fn new(topic: &TopicGrowth) -> Self {
         let rate = topic.bytes_per_day as f64;
-        (rate, topic.limit.map_or(f64::INFINITY, |limit| limit.saturating_sub(topic.bytes) as f64 / rate))
-    };
-    let mut growing: Vec<(f64, f64)> = growing.map(rate_and_days).collect();
-    growing.sort_by(|(_, one), (_, other)| one.total_cmp(other));
+        let days = topic.limit.map_or(f64::INFINITY, |limit| limit.saturating_sub(topic.bytes) as f64 / rate);
+        GrowingTopic { rate, days }
+    }
+}
+
+/// Days until the topics have grown by `room` bytes, each up to its limit.
+fn days_left(topics: &[TopicGrowth], room: u64) -> Option<f64> {
+    let mut growing: Vec<_> = topics.iter().filter(|topic| topic.bytes_per_day > 0).map(GrowingTopic::new).collect();
+    growing.sort_by(|one, other| one.days.total_cmp(&other.days));
+
     let mut room = room as f64;
-    let mut total_rate: f64 = growing.iter().map(|(rate, _)| rate).sum();
-    for (rate, days) in growing {
+    let mut total_rate: f64 = growing.iter().map(|topic| topic.rate).sum();
+    for GrowingTopic { rate, days } in growing {
         if room / total_rate <= days {
             return Some(room / total_rate).filter(|days| *days <= MAX_DAYS);
         }
@@ -111,7 +143,7 @@ mod tests {
         for minute in 0..=89 {
             growth.sample(Duration::from_mins(minute), || sizes(minute));
         }
-        let kept: Vec<_> = growth.0.iter().map(|(_, sizes)| sizes["clicks"].log_bytes).collect();
+        let kept: Vec<_> = growth.0.iter().map(|sample| sample.sizes["clicks"].log_bytes).collect();
         assert_eq!(kept, [30, 60]);
     }
 }

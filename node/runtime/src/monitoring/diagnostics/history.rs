@@ -30,7 +30,7 @@ struct State {
 }
 
 impl History {
-    /// Reads the file, if there is one. One that cannot be read must not stop a node.
+    /// Reads the file, if there is one. A file that cannot be read must not stop a node.
     pub(crate) fn load(&self, dir: &Path) {
         let path = dir.join(FILE);
         let events = fs::read(&path).and_then(|bytes| Ok(NodeHistory::decode(&bytes[..])?)).unwrap_or_else(|error| {
@@ -52,34 +52,30 @@ impl History {
             }
             state.events.encode_to_vec()
         };
+
         let path = dir.join(FILE);
-        let write = move || {
-            let temporary = path.with_extension("new");
-            let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-            file.write_all(&bytes)?;
-            file.sync_all()?;
-            fs::rename(temporary, path)
-        };
-        spawn_blocking(write).await?.inspect_err(|_| lock(&self.0).is_saved = false)
+        spawn_blocking(move || replace_file(&path, &bytes)).await?.inspect_err(|_| lock(&self.0).is_saved = false)
     }
 
     /// The elections from a time on, and all backups.
-    pub(super) fn events(&self, log: &Log, since: u64) -> (Vec<Election>, Vec<BackupRun>) {
+    pub(super) fn events(&self, log: &Log, since: u64) -> NodeHistory {
         let mut state = lock(&self.0);
         state.add_elections(log.take_leader_changes());
         let elections = state.events.elections.iter().filter(|election| election.time >= since).cloned();
-        (elections.collect(), state.events.backups.clone())
+        NodeHistory { elections: elections.collect(), backups: state.events.backups.clone() }
     }
 
     /// Adds a run, or replaces its earlier report. `now`: in microseconds since 1970.
     pub(crate) fn add_backup(&self, run: BackupRun, now: u64) {
         let mut state = lock(&self.0);
         state.is_saved = false;
+
         let backups = &mut state.events.backups;
         match backups.iter_mut().find(|known| known.id == run.id) {
             Some(known) => *known = BackupRun { began: known.began, updated: now, ..run },
             None => backups.push(BackupRun { began: now, updated: now, ..run }),
         }
+
         if backups.len() > MAX_BACKUPS {
             // However many runs fail, the last complete one stays known.
             let last_complete = backups.iter().rposition(|run| run.state() == BackupState::Complete);
@@ -88,9 +84,19 @@ impl History {
     }
 }
 
+/// Writes a temporary file and renames it, so that a crash leaves the old content or the new one.
+fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(temporary, path)
+}
+
 impl State {
     fn add_elections(&mut self, changes: Vec<LeaderChange>) {
         self.is_saved &= changes.is_empty();
+
         let elections = &mut self.events.elections;
         elections.extend(changes.into_iter().map(|change| Election {
             time: change.time.0,

@@ -11,7 +11,11 @@ mod consumers;
 mod growth;
 mod history;
 
-use self::{consumers::Consumers, growth::Growth, history::History};
+use self::{
+    consumers::Consumers,
+    growth::{Growth, TopicLimits},
+    history::History,
+};
 use crate::{
     engine::{calls::Services, registry::Registry},
     groups,
@@ -62,15 +66,19 @@ impl Observations {
         uptime: Duration,
         elections_since: u64,
     ) -> v1::NodeDiagnostics {
-        let (consumers, omitted_consumers) = Box::pin(self.consumers.positions(log, services)).await;
-        let (elections, backups) = self.history.events(log, elections_since);
-        let retention = |topic: &str| log.topic(topic).map(|topic| (topic.retention, topic.partitions.len() as u64));
+        let positions = Box::pin(self.consumers.positions(log, services)).await;
+        let v1::NodeHistory { elections, backups } = self.history.events(log, elections_since);
+        let limits_of = |topic: &str| {
+            log.topic(topic)
+                .map(|topic| TopicLimits { retention: topic.retention, partitions: topic.partitions.len() as u64 })
+        };
+
         v1::NodeDiagnostics {
             node: log.node(),
-            consumers,
-            omitted_consumers,
+            consumers: positions.furthest_behind,
+            omitted_consumers: positions.omitted,
             latencies: log.latencies().into_iter().map(stage_latency).collect(),
-            disk: lock(&self.growth).forecast(uptime, &log.topic_sizes(), &log.disk_space(), retention),
+            disk: lock(&self.growth).forecast(uptime, &log.topic_sizes(), &log.disk_space(), limits_of),
             elections,
             backups,
             hold: log.is_held().then(|| hold(log, &services.registry)),
@@ -83,7 +91,6 @@ impl Observations {
 
 /// The tables that are nearly full, in the partitions that this node leads. The fullest first.
 fn near_limits(log: &Log, registry: &Registry) -> Vec<v1::NearLimit> {
-    let share = |used: u64, limit: u64| used as f64 / limit as f64;
     let mut near = Vec::new();
     for partition in log.partitions().iter().filter(|partition| partition.leader_term().is_some()) {
         let info = partition.info();
@@ -108,6 +115,10 @@ fn near_limits(log: &Log, registry: &Registry) -> Vec<v1::NearLimit> {
     near
 }
 
+fn share(used: u64, limit: u64) -> f64 {
+    used as f64 / limit as f64
+}
+
 /// What waits for the end of the hold, in the partitions that this node leads.
 fn hold(log: &Log, registry: &Registry) -> v1::Hold {
     let mut work = Vec::new();
@@ -120,15 +131,19 @@ fn hold(log: &Log, registry: &Registry) -> v1::Hold {
         }));
     }
 
-    let trim = |partition: &Partition| match partition.retention_delay()? {
-        RetentionDelay::Held(records) => Some(v1::HeldTrim { topic: partition.info().topic, records }),
-        _ => None,
-    };
     let is_reported =
         |partition: &&Partition| partition.leader_term().is_some() && partition.id() != PartitionId::CLUSTER;
-    let trims = log.partitions().iter().filter(is_reported).filter_map(trim).collect();
+    let trims = log.partitions().iter().filter(is_reported).filter_map(held_trim).collect();
 
     v1::Hold { since: log.restore_times().last().map_or(0, |time| time.0), work, trims }
+}
+
+/// The records of a partition that only the hold keeps from being deleted.
+fn held_trim(partition: &Partition) -> Option<v1::HeldTrim> {
+    match partition.retention_delay()? {
+        RetentionDelay::Held(records) => Some(v1::HeldTrim { topic: partition.info().topic, records }),
+        _ => None,
+    }
 }
 
 fn stage_latency(Latency { metric, label, count, p50, p99, current }: Latency) -> v1::StageLatency {

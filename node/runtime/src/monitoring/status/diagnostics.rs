@@ -113,7 +113,7 @@ pub struct ConsumerLag {
 pub struct Consumer<'a> {
     /// See [`ConsumerLag::kind`].
     pub kind: &'a str,
-    /// Its name.
+    /// Name of the consumer.
     pub name: &'a str,
     /// The topic that it reads.
     pub topic: &'a str,
@@ -251,6 +251,7 @@ impl Diagnostics {
             elections: merge_elections(&answers),
             ..Diagnostics::default()
         };
+
         let holds: Vec<v1::Hold> = answers.iter().filter_map(|answer| answer.hold.clone()).collect();
         for v1::NodeDiagnostics {
             node,
@@ -271,6 +272,7 @@ impl Diagnostics {
             all.near_limits.extend(near_limits.into_iter().map(NearLimit::from));
             all.details.insert(node, (metrics, settings));
         }
+
         // During a change of leader, two nodes may report the same consumer.
         let identity = |read: &ConsumerLag| {
             (read.name.clone(), read.kind.clone(), read.partition, read.topic.clone(), read.source)
@@ -323,16 +325,22 @@ fn merge_holds(holds: &[v1::Hold], consumers: &[ConsumerLag]) -> Option<Hold> {
 fn merge_elections(answers: &[v1::NodeDiagnostics]) -> Vec<Election> {
     let mut reports: Vec<(u64, &v1::Election)> =
         answers.iter().flat_map(|answer| answer.elections.iter().map(|election| (answer.node, election))).collect();
-    // A term can have many of these, each with one report.
+    // A leader can lose its majority many times in one term, and each time has only one report.
     let outages =
         Vec::from_iter(reports.extract_if(.., |(_, seen)| seen.reason == ElectionReason::MajorityLost.as_str()));
+
     reports.sort_by_key(|(node, seen)| {
         (&seen.partition, seen.term, seen.previous.is_none(), *node != seen.leader, seen.leaderless)
     });
     reports.dedup_by_key(|(_, seen)| (&seen.partition, seen.term));
     reports.extend(outages);
     reports.sort_by_key(|(_, seen)| Reverse(seen.time));
-    let election = |(_, seen): (u64, &v1::Election)| Election {
+
+    reports.into_iter().map(|(_, seen)| to_election(seen)).collect()
+}
+
+fn to_election(seen: &v1::Election) -> Election {
+    Election {
         at: show_time(seen.time),
         partition: seen.partition.clone(),
         term: seen.term,
@@ -340,20 +348,25 @@ fn merge_elections(answers: &[v1::NodeDiagnostics]) -> Vec<Election> {
         previous: seen.previous,
         reason: seen.reason.clone(),
         leaderless_seconds: seen.leaderless.map(seconds),
-    };
-    reports.into_iter().map(election).collect()
+    }
 }
 
 /// The last report of each run. A node that was away has missed the first or the last one.
 fn merge_backups(answers: &[v1::NodeDiagnostics], now: u64) -> Vec<Backup> {
     let mut runs = BTreeMap::<u64, Vec<&v1::BackupRun>>::new();
     answers.iter().flat_map(|answer| &answer.backups).for_each(|run| runs.entry(run.id).or_default().push(run));
+
     let last = |reports: Vec<_>| {
         reports.into_iter().min_by_key(|run: &&v1::BackupRun| (run.state() == BackupState::Unfinished, run.began))
     };
     let mut runs: Vec<&v1::BackupRun> = runs.into_values().filter_map(last).collect();
     runs.sort_by_key(|run| Reverse(run.began));
-    let backup = |run: &v1::BackupRun| Backup {
+
+    runs.into_iter().map(|run| to_backup(run, now)).collect()
+}
+
+fn to_backup(run: &v1::BackupRun, now: u64) -> Backup {
+    Backup {
         at: show_time(run.began),
         age_seconds: now.saturating_sub(run.began) / 1_000_000,
         took_seconds: seconds(run.updated.saturating_sub(run.began)),
@@ -362,8 +375,7 @@ fn merge_backups(answers: &[v1::NodeDiagnostics], now: u64) -> Vec<Backup> {
         bytes: run.bytes,
         new_bytes: run.new_bytes,
         detail: run.detail.clone(),
-    };
-    runs.into_iter().map(backup).collect()
+    }
 }
 
 impl From<v1::NearLimit> for NearLimit {
@@ -386,19 +398,23 @@ impl<'a> Consumer<'a> {
         for read in positions {
             groups.entry((&*read.kind, &*read.name, &*read.topic)).or_default().push(read);
         }
-        let sum = |((kind, name, topic), mut reads): (_, Vec<&ConsumerLag>)| {
-            let lag_seconds = reads.iter().filter_map(|read| read.lag_seconds).reduce(f64::max);
-            // Each partition of a service reads all records, so the slowest one counts.
-            reads.sort_by_key(|read| (read.source, read.offset));
-            reads.dedup_by_key(|read| read.source);
-            let lag = reads.iter().map(|read| read.lag).sum();
-            Consumer { kind, name, topic, lag, lag_seconds, missed: reads.iter().map(|read| read.missed).sum() }
-        };
-        let mut all: Vec<Consumer<'_>> = groups.into_iter().map(sum).collect();
+
+        let mut all: Vec<Self> =
+            groups.into_iter().map(|((kind, name, topic), reads)| Consumer::sum(kind, name, topic, reads)).collect();
         all.sort_by_key(|consumer| {
             Reverse((consumer.lag_seconds.map(|lag| (lag * 1e3) as u64), consumer.lag, consumer.missed))
         });
         all
+    }
+
+    fn sum(kind: &'a str, name: &'a str, topic: &'a str, mut reads: Vec<&ConsumerLag>) -> Self {
+        let lag_seconds = reads.iter().filter_map(|read| read.lag_seconds).reduce(f64::max);
+
+        // Each partition of a service reads all records, so the slowest one counts.
+        reads.sort_by_key(|read| (read.source, read.offset));
+        reads.dedup_by_key(|read| read.source);
+        let lag = reads.iter().map(|read| read.lag).sum();
+        Consumer { kind, name, topic, lag, lag_seconds, missed: reads.iter().map(|read| read.missed).sum() }
     }
 }
 
@@ -409,18 +425,16 @@ impl StageLatency {
     }
 }
 
+fn to_topic_usage(v1::TopicGrowth { topic, bytes, bytes_per_day, limit }: v1::TopicGrowth) -> TopicUsage {
+    TopicUsage { topic, bytes, bytes_per_day, limit_bytes: limit }
+}
+
 impl DiskUsage {
     fn new(
         node: u64,
         v1::DiskGrowth { free_bytes, total_bytes, observed, seconds_left, topics }: v1::DiskGrowth,
     ) -> Self {
-        let usage = |v1::TopicGrowth { topic, bytes, bytes_per_day, limit }| TopicUsage {
-            topic,
-            bytes,
-            bytes_per_day,
-            limit_bytes: limit,
-        };
-        let mut topics: Vec<TopicUsage> = topics.into_iter().map(usage).collect();
+        let mut topics: Vec<TopicUsage> = topics.into_iter().map(to_topic_usage).collect();
         topics.sort_by_key(|topic| Reverse((topic.bytes_per_day, topic.bytes)));
         DiskUsage { node, free_bytes, total_bytes, observed_seconds: observed / 1_000_000, seconds_left, topics }
     }

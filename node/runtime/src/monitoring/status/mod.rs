@@ -171,11 +171,12 @@ impl ClusterReport {
     /// No node answers.
     pub async fn collect_since(admin: &Admin, since: SystemTime, details: bool) -> Result<Self, Error> {
         let mut report = ClusterReport { cluster: admin.cluster().await?, ..ClusterReport::default() };
-        let micros = |time: SystemTime| time.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros() as u64);
-        let request = GetDiagnosticsRequest { elections_since: micros(since), details };
+
+        let request = GetDiagnosticsRequest { elections_since: unix_micros(since), details };
         let running = report.cluster.nodes.iter().filter(|node| node.pid.is_some());
         let asked: Vec<_> =
             running.map(|node| join(admin.node_status(&node.admin), admin.diagnostics(&node.admin, request))).collect();
+
         let mut answers = Vec::new();
         for (status, diagnostics) in join_all(asked).await {
             if let Ok(status) = status {
@@ -184,7 +185,8 @@ impl ClusterReport {
             }
             answers.extend(diagnostics);
         }
-        report.diagnostics = Diagnostics::merge(&report.cluster, answers, micros(SystemTime::now()));
+
+        report.diagnostics = Diagnostics::merge(&report.cluster, answers, unix_micros(SystemTime::now()));
         Ok(report)
     }
 
@@ -213,22 +215,24 @@ impl ClusterReport {
     }
 
     fn node<'a>(&'a self, node: &'a NodeView) -> Node<'a> {
-        let view = |view: &'a ViewStatus| View {
-            view: &view.name,
-            state: &view.state,
-            behind: view.behind,
-            rebuilds: view.rebuilds,
-        };
         let clock = self
             .clock_of(node.id)
             .map(|clock| Clock { ahead_millis: clock.ahead.map(|micros| micros / 1000), wrong: clock.wrong });
-        let views = self.views_of(node.id).iter().map(view).collect();
+        let views = self.views_of(node.id).iter().map(to_view).collect();
         Node { member: node.into(), version: &node.version, zone: &node.zone, voter: node.is_voter, clock, views }
     }
 }
 
+fn unix_micros(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros() as u64)
+}
+
+fn to_view(view: &ViewStatus) -> View<'_> {
+    View { view: &view.name, state: &view.state, behind: view.behind, rebuilds: view.rebuilds }
+}
+
 impl<'a> SourceProgress<'a> {
-    /// `None`: it is a cursor.
+    /// `None`: the consumer is not a service.
     fn of(read: &'a ConsumerLag) -> Option<Self> {
         let ConsumerLag { name, partition, topic, source, offset, lag, .. } = read;
         Some(SourceProgress {

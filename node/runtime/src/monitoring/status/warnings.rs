@@ -2,7 +2,9 @@
 //! elections.
 //!
 //! The limits are those of the alert rules in `deploy/monitoring/alerts.yaml`.
-use super::{BrokenLink, Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit};
+use super::{
+    BrokenLink, Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit, StageLatency, TopicUsage,
+};
 use corduroy_log::telemetry::ElectionReason;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -16,7 +18,7 @@ const MIN_DISK_TIME: u64 = 7 * DAY;
 const MAX_BACKUP_AGE: u64 = DAY + 7200;
 /// Consumers that are named, at most.
 const MAX_CONSUMERS: usize = 5;
-/// The same for tables that are nearly full.
+/// Nearly full tables that are named, at most.
 const MAX_TABLES: usize = 10;
 
 /// Something that is wrong, and what helps.
@@ -76,18 +78,10 @@ impl Diagnostics {
 
     /// One warning for each link that is broken.
     pub fn link_warnings(&self) -> Vec<Finding> {
-        let finding = |BrokenLink { nodes: [one, other], through }: &BrokenLink| {
-            Finding::new(
-                format!(
-                    "the link between nodes {one} and {other} is broken: their traffic goes through node {through}"
-                ),
-                "both nodes run. Check the network, its MTU and the firewalls between their peer ports. Until then, keep the third node running",
-            )
-        };
-        self.broken_links.iter().map(finding).collect()
+        self.broken_links.iter().map(report_broken_link).collect()
     }
 
-    /// That the cluster is held, and what its services would do.
+    /// Warns that the cluster is held, and lists what happens once it is resumed.
     fn held_work(&self) -> Vec<Finding> {
         let Some(Hold { since, services, expired_records }) = &self.hold else { return Vec::new() };
         let text = format!(
@@ -98,79 +92,24 @@ impl Diagnostics {
             "check its data, and run `corduroy cluster resume`. `corduroy timers` lists timers and effects",
         );
 
-        let finding = |HeldWork { service, effects, timers, events }: &HeldWork| {
-            let counts = [(effects, "pending effect"), (timers, "due timer"), (events, "unread event")];
-            let work = counts.into_iter().filter(|(count, _)| **count > 0).map(|(count, noun)| counted(*count, noun));
-            let work: Vec<String> = work.collect();
-            Finding::new(format!("once it is resumed, service {service} executes {}", work.join(", ")), "")
-        };
-        let deletion = |(topic, records): (&String, &u64)| {
-            let advice = format!("to keep them, run `corduroy topics alter {topic} --retain all` first");
-            Finding::new(
-                format!("once it is resumed, topic {topic} loses {}", counted(*records, "expired record")),
-                &advice,
-            )
-        };
-        [hold].into_iter().chain(services.iter().map(finding)).chain(expired_records.iter().map(deletion)).collect()
+        let deletions = expired_records.iter().map(|(topic, records)| report_held_deletion(topic, *records));
+        [hold].into_iter().chain(services.iter().map(report_held_work)).chain(deletions).collect()
     }
 
     /// The disks and links that are slow now.
     pub fn slow_parts(&self) -> Vec<Finding> {
-        let finding = |latency: &super::StageLatency| {
-            let (node, time) = (latency.node, show_seconds(latency.current_seconds));
-            match &*latency.stage {
-                "sync" if latency.current_seconds >= SLOW_SYNC => Some(Finding::new(
-                    format!("the disk of node {node} is slow: a sync takes {time}"),
-                    "check that disk, and what else uses it. `corduroy latency` shows the effect on commits",
-                )),
-                "round-trip" if latency.current_seconds >= SLOW_ROUND_TRIP => Some(Finding::new(
-                    format!("the link from node {node} to node {} is slow: a round trip takes {time}", latency.subject),
-                    "check the network, and whether both nodes get enough processor time. `corduroy latency` shows all links",
-                )),
-                _ => None,
-            }
-        };
-        self.latencies.iter().filter_map(finding).collect()
+        self.latencies.iter().filter_map(report_if_slow).collect()
     }
 
     fn late_consumers(&self) -> Vec<Finding> {
-        let finding = |Consumer { kind, name, topic, lag, lag_seconds, missed }: Consumer<'_>| {
-            let text = match (lag, lag_seconds.filter(|seconds| *seconds >= MAX_LAG)) {
-                _ if missed > 0 => format!("{kind} {name:?} has missed {missed} records of {topic}, which are deleted"),
-                (Some(lag), Some(seconds)) => {
-                    format!("{kind} {name:?} is {lag} records and {} behind in {topic}", show_seconds(seconds))
-                }
-                _ => return None,
-            };
-            Some(Finding::new(text, "check that its consumer runs. `corduroy consumers` lists all of them"))
-        };
         let is_held = |consumer: &Consumer<'_>| self.hold.is_some() && consumer.kind == "service";
         let running = Consumer::all(&self.consumers).into_iter().filter(|consumer| !is_held(consumer));
-        running.filter_map(finding).take(MAX_CONSUMERS).collect()
+        running.filter_map(report_if_late).take(MAX_CONSUMERS).collect()
     }
 
     /// The disks that will be full within a week.
     pub fn filling_disks(&self) -> Vec<Finding> {
-        let finding = |disk: &DiskUsage| {
-            let left = disk.seconds_left.filter(|left| (1..MIN_DISK_TIME).contains(left))?;
-            let growth = |topic: &&super::TopicUsage| {
-                let until_full = (topic.bytes_per_day as f64 * left as f64 / DAY as f64) as u64;
-                topic.limit_bytes.map_or(until_full, |limit| limit.saturating_sub(topic.bytes).min(until_full))
-            };
-            let most = disk.topics.iter().max_by_key(growth)?;
-            let text = format!(
-                "the disk of node {} will be full in {}: topic {} grows by {} a day, judging by the last {}",
-                disk.node,
-                show_seconds(left as f64),
-                most.topic,
-                show_size(most.bytes_per_day.unsigned_abs()),
-                show_seconds(disk.observed_seconds as f64)
-            );
-            let advice =
-                format!("limit it with `corduroy topics alter {} --retain SIZE`, or enlarge the disk", most.topic);
-            Some(Finding::new(text, &advice))
-        };
-        self.disks.iter().filter_map(finding).collect()
+        self.disks.iter().filter_map(report_if_filling).collect()
     }
 
     fn filling_tables(&self) -> Vec<Finding> {
@@ -181,7 +120,7 @@ impl Diagnostics {
         self.near_limits.iter().take(MAX_TABLES).map(finding).collect()
     }
 
-    /// That the last complete backup is older than a day, or that a later run has failed.
+    /// Warns if the last complete backup is older than a day, or if a later run has failed.
     pub fn old_backup(&self) -> Vec<Finding> {
         let last_ended = self.backups.iter().find(|run| run.state != "unfinished");
         let text = match (self.backups.iter().find(|run| run.state == "complete"), last_ended) {
@@ -203,28 +142,101 @@ impl Diagnostics {
         {
             faults.entry((election.previous.unwrap_or_default(), &election.reason)).or_default().push(election);
         }
-        let finding = |((node, _), elections): ((u64, _), Vec<&Election>)| {
-            let longest = elections.iter().filter_map(|election| election.leaderless_seconds).fold(0.0, f64::max);
-            let lost = match &elections[..] {
-                [only] => format!("the leadership of {}", only.partition),
-                all => format!("{} leaderships, the last one", all.len()),
-            };
-            let Election { at, .. } = elections[0];
-            let cause = elections[0].cause();
-            let mut text = format!(
-                "node {node} lost {lost} at {at}: {cause}. There was no leader for up to {}",
-                show_seconds(longest)
-            );
-            let is_unconfirmed = |election: &&Election| {
-                election.reason() == Some(ElectionReason::Timeout) && self.silent_nodes.contains(&election.leader)
-            };
-            if elections.iter().any(is_unconfirmed) {
-                text += ". The next leader has not answered, so this may be the view of a replica that was away itself";
-            }
-            Finding::new(text, "read the logs of the nodes at that time. `corduroy elections` lists each change")
-        };
-        faults.into_iter().map(finding).collect()
+
+        faults.into_iter().map(|((node, _), elections)| self.report_lost_leaderships(node, &elections)).collect()
     }
+
+    /// `elections`: those in which the node lost a leadership for the same reason, newest first. There is at least one.
+    fn report_lost_leaderships(&self, node: u64, elections: &[&Election]) -> Finding {
+        let longest = elections.iter().filter_map(|election| election.leaderless_seconds).fold(0.0, f64::max);
+        let lost = match elections {
+            [only] => format!("the leadership of {}", only.partition),
+            all => format!("{} leaderships, the last one", all.len()),
+        };
+        let Election { at, .. } = elections[0];
+        let cause = elections[0].cause();
+        let mut text = format!(
+            "node {node} lost {lost} at {at}: {cause}. There was no leader for up to {}",
+            show_seconds(longest)
+        );
+
+        let is_unconfirmed = |election: &&Election| {
+            election.reason() == Some(ElectionReason::Timeout) && self.silent_nodes.contains(&election.leader)
+        };
+        if elections.iter().any(is_unconfirmed) {
+            text += ". The next leader has not answered, so this may be the view of a replica that was away itself";
+        }
+
+        Finding::new(text, "read the logs of the nodes at that time. `corduroy elections` lists each change")
+    }
+}
+
+fn report_broken_link(BrokenLink { nodes: [one, other], through }: &BrokenLink) -> Finding {
+    Finding::new(
+        format!("the link between nodes {one} and {other} is broken: their traffic goes through node {through}"),
+        "both nodes run. Check the network, its MTU and the firewalls between their peer ports. Until then, keep the third node running",
+    )
+}
+
+fn report_held_work(HeldWork { service, effects, timers, events }: &HeldWork) -> Finding {
+    let counts = [(effects, "pending effect"), (timers, "due timer"), (events, "unread event")];
+    let work = counts.into_iter().filter(|(count, _)| **count > 0).map(|(count, noun)| counted(*count, noun));
+    let work: Vec<String> = work.collect();
+    Finding::new(format!("once it is resumed, service {service} executes {}", work.join(", ")), "")
+}
+
+fn report_held_deletion(topic: &str, records: u64) -> Finding {
+    let advice = format!("to keep them, run `corduroy topics alter {topic} --retain all` first");
+    Finding::new(format!("once it is resumed, topic {topic} loses {}", counted(records, "expired record")), &advice)
+}
+
+fn report_if_slow(latency: &StageLatency) -> Option<Finding> {
+    let node = latency.node;
+    let time = show_seconds(latency.current_seconds);
+    match &*latency.stage {
+        "sync" if latency.current_seconds >= SLOW_SYNC => Some(Finding::new(
+            format!("the disk of node {node} is slow: a sync takes {time}"),
+            "check that disk, and what else uses it. `corduroy latency` shows the effect on commits",
+        )),
+        "round-trip" if latency.current_seconds >= SLOW_ROUND_TRIP => Some(Finding::new(
+            format!("the link from node {node} to node {} is slow: a round trip takes {time}", latency.subject),
+            "check the network, and whether both nodes get enough processor time. `corduroy latency` shows all links",
+        )),
+        _ => None,
+    }
+}
+
+fn report_if_late(Consumer { kind, name, topic, lag, lag_seconds, missed }: Consumer<'_>) -> Option<Finding> {
+    let text = match (lag, lag_seconds.filter(|seconds| *seconds >= MAX_LAG)) {
+        _ if missed > 0 => format!("{kind} {name:?} has missed {missed} records of {topic}, which are deleted"),
+        (Some(lag), Some(seconds)) => {
+            format!("{kind} {name:?} is {lag} records and {} behind in {topic}", show_seconds(seconds))
+        }
+        _ => return None,
+    };
+    Some(Finding::new(text, "check that its consumer runs. `corduroy consumers` lists all of them"))
+}
+
+fn report_if_filling(disk: &DiskUsage) -> Option<Finding> {
+    let left = disk.seconds_left.filter(|left| (1..MIN_DISK_TIME).contains(left))?;
+    let most = disk.topics.iter().max_by_key(|topic| growth_within(topic, left))?;
+
+    let text = format!(
+        "the disk of node {} will be full in {}: topic {} grows by {} a day, judging by the last {}",
+        disk.node,
+        show_seconds(left as f64),
+        most.topic,
+        show_size(most.bytes_per_day.unsigned_abs()),
+        show_seconds(disk.observed_seconds as f64)
+    );
+    let advice = format!("limit it with `corduroy topics alter {} --retain SIZE`, or enlarge the disk", most.topic);
+    Some(Finding::new(text, &advice))
+}
+
+/// The bytes by which a topic grows in this time, up to its limit.
+fn growth_within(topic: &TopicUsage, seconds: u64) -> u64 {
+    let unlimited = (topic.bytes_per_day as f64 * seconds as f64 / DAY as f64) as u64;
+    topic.limit_bytes.map_or(unlimited, |limit| limit.saturating_sub(topic.bytes).min(unlimited))
 }
 
 impl Election {
@@ -232,7 +244,7 @@ impl Election {
         ElectionReason::ALL.into_iter().find(|reason| reason.as_str() == self.reason)
     }
 
-    /// Its reason in words, which are about the previous leader.
+    /// The reason of the election in words. "It" in the text is the previous leader.
     pub fn cause(&self) -> &str {
         match self.reason() {
             Some(ElectionReason::Timeout) => {

@@ -37,7 +37,7 @@ pub(crate) struct Question {
     pub(crate) key: String,
     /// The only service in which the key is searched.
     pub(crate) service: Option<String>,
-    /// Log time from which on it is searched, in microseconds.
+    /// Log time from which on the key is searched, in microseconds.
     pub(crate) since: u64,
     /// The services whose steps may be shown.
     pub(crate) services: Vec<String>,
@@ -47,7 +47,7 @@ pub(crate) struct Question {
 /// The steps that belong to a key.
 #[derive(Default)]
 pub(crate) struct Story {
-    /// Each after its cause, with the number of its ancestors.
+    /// Each step after its cause, with the number of its ancestors.
     pub(crate) steps: Vec<(usize, Step)>,
     /// Number of earlier steps with the key, which are left out.
     pub(crate) earlier: u64,
@@ -57,13 +57,32 @@ pub(crate) struct Story {
     pub(crate) gaps: BTreeMap<String, String>,
 }
 
-/// A partition, the index of a batch, and the number of a step in it.
-type StepId = (usize, u64, u32);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct StepId {
+    /// Index into [`Search::partitions`].
+    partition: usize,
+    /// Raft index of the step's batch.
+    index: u64,
+    /// Number of the step in its batch.
+    number: u32,
+}
+
+impl StepId {
+    fn of(partition: usize, step: &Step) -> Self {
+        StepId { partition, index: step.index, number: step.number }
+    }
+}
+
+/// A step of the story.
+struct StoryStep {
+    step: Step,
+    /// The step that has caused this one, if that was found.
+    cause: Option<StepId>,
+}
 
 struct Search<'a> {
     partitions: Vec<Steps<'a>>,
-    /// Each step with its cause, if that is a step, too.
-    found: BTreeMap<StepId, (Step, Option<StepId>)>,
+    found: BTreeMap<StepId, StoryStep>,
     /// The partitions in which the search has seen that no step names an event.
     names_no_events: BTreeSet<usize>,
     story: Story,
@@ -85,6 +104,7 @@ pub(crate) async fn find(services: &Services, question: &Question) -> Story {
             }
         }
     }
+
     let matches = search.find_matches(question).await;
     // The latest first, in case that not all fit.
     for id in matches.iter().rev() {
@@ -92,6 +112,7 @@ pub(crate) async fn find(services: &Services, question: &Question) -> Story {
     }
     let followed = search.follow_forward(matches).await;
     search.add_steps_that_name(followed).await;
+
     search.into_story()
 }
 
@@ -104,12 +125,11 @@ impl Search<'_> {
         })
     }
 
-    /// Adds a step. Returns its id, and whether it is new.
-    fn add(&mut self, partition: usize, step: Step) -> (StepId, bool) {
-        let id = (partition, step.index, step.number);
-        let is_new = !self.found.contains_key(&id);
-        self.found.entry(id).or_insert((step, None));
-        (id, is_new)
+    /// Adds a step, unless it was found before.
+    fn add(&mut self, partition: usize, step: Step) -> StepId {
+        let id = StepId::of(partition, &step);
+        self.found.entry(id).or_insert(StoryStep { step, cause: None });
+        id
     }
 
     fn has_room(&mut self) -> bool {
@@ -126,45 +146,50 @@ impl Search<'_> {
             if question.service.as_ref().is_some_and(|service| service != steps.service) {
                 continue;
             }
+
             let mut matcher = Matcher::new(&question.key, steps.service);
             let mut names_events = false;
             let mut take = |step: Step| {
                 names_events |= step.content.follows_from.is_some();
                 if matcher.matches(&step) {
                     count += 1;
-                    latest.insert((step.time, partition, step.index, step.number), step);
+                    latest.insert((step.time, StepId::of(partition, &step)), step);
                     if latest.len() > MAX_MATCHES {
                         latest.pop_first();
                     }
                 }
             };
+
             let result = steps.all_since(question.since, &mut take).await;
             self.or_gap(partition, result);
             if !names_events {
                 self.names_no_events.insert(partition);
             }
         }
+
         self.story.earlier = count - latest.len() as u64;
-        latest.into_iter().map(|((_, partition, ..), step)| self.add(partition, step).0).collect()
+        latest.into_iter().map(|((_, id), step)| self.add(id.partition, step)).collect()
     }
 
     async fn follow_backward(&mut self, mut id: StepId) {
         while self.has_room() {
-            let step = &self.found[&id].0;
+            let step = &self.found[&id].step;
             let (partition, cause) = match (step.source(), step.consumes()) {
                 (Some(source), _) => {
                     let is_source =
                         |steps: &Steps<'_>| (steps.service, steps.partition) == (&source.topic, source.partition);
-                    // Otherwise it is a plain topic, or may not be read.
+                    // A source that is not found is a plain topic, or the caller may not read it.
                     let Some(partition) = self.partitions.iter().position(is_source) else { return };
                     (partition, self.partitions[partition].emitter_of(source.offset, source.time).await)
                 }
-                (_, Some(link)) => (id.0, self.partitions[id.0].producer_of(link).await),
+                (_, Some(link)) => (id.partition, self.partitions[id.partition].producer_of(link).await),
                 _ => return,
             };
             let Some(cause) = self.or_gap(partition, cause) else { return };
-            let (parent, is_new) = self.add(partition, cause);
-            self.found.entry(id).and_modify(|(_, cause)| _ = cause.get_or_insert(parent));
+
+            let is_new = !self.found.contains_key(&StepId::of(partition, &cause));
+            let parent = self.add(partition, cause);
+            self.found.entry(id).and_modify(|found| _ = found.cause.get_or_insert(parent));
             if !is_new {
                 return;
             }
@@ -177,18 +202,19 @@ impl Search<'_> {
         let mut seen: BTreeSet<StepId> = matches.iter().copied().collect();
         let mut open = matches;
         while let Some(id) = open.pop().filter(|_| self.has_room()) {
-            let step = self.found[&id].0.clone();
-            let result = self.partitions[id.0].consumers_of(&step).await;
+            let step = self.found[&id].step.clone();
+            let result = self.partitions[id.partition].consumers_of(&step).await;
             let mut effects: Vec<(usize, Step)> =
-                self.or_gap(id.0, result).into_iter().map(|effect| (id.0, effect)).collect();
+                self.or_gap(id.partition, result).into_iter().map(|effect| (id.partition, effect)).collect();
             for partition in 0..self.partitions.len() {
                 let result = self.partitions[partition].readers_of(&step).await;
                 effects.extend(self.or_gap(partition, result).into_iter().map(|effect| (partition, effect)));
             }
+
             for (partition, effect) in effects {
-                let (child, _) = self.add(partition, effect);
+                let child = self.add(partition, effect);
                 // A dead letter that has failed again keeps its id. Only this direction tells the attempts apart.
-                self.found.entry(child).and_modify(|(_, cause)| *cause = Some(id));
+                self.found.entry(child).and_modify(|found| found.cause = Some(id));
                 if seen.insert(child) {
                     open.push(child);
                 }
@@ -200,15 +226,17 @@ impl Search<'_> {
     /// Adds the steps that name an event of these steps. What they cause in turn is about other events, or names its event, too.
     async fn add_steps_that_name(&mut self, causes: BTreeSet<StepId>) {
         let mut emitters = HashMap::new();
-        for (id, step) in causes.iter().map(|id| (*id, &self.found[id].0)) {
-            let topic = self.partitions[id.0].service;
+        for (id, step) in causes.iter().map(|id| (*id, &self.found[id].step)) {
+            let topic = self.partitions[id.partition].service;
             emitters.extend(step.events.iter().map(|event| ((topic, step.partition, event.offset), id)));
         }
-        let Some(began) = emitters.values().map(|id| self.found[id].0.time).min() else { return };
+        let Some(began) = emitters.values().map(|id| self.found[id].step.time).min() else { return };
+
         for partition in 0..self.partitions.len() {
             if self.names_no_events.contains(&partition) {
                 continue;
             }
+
             let mut effects = Vec::new();
             let mut take = |step: Step| {
                 let named = step.content.follows_from.as_ref().filter(|_| effects.len() < MAX_STEPS);
@@ -218,9 +246,10 @@ impl Search<'_> {
             };
             let result = self.partitions[partition].all_since(began.saturating_sub(MAX_SKEW), &mut take).await;
             self.or_gap(partition, result);
+
             for (step, cause) in effects {
                 if self.has_room() {
-                    self.found.entry((partition, step.index, step.number)).or_insert((step, Some(cause)));
+                    self.found.entry(StepId::of(partition, &step)).or_insert(StoryStep { step, cause: Some(cause) });
                 }
             }
         }
@@ -229,17 +258,19 @@ impl Search<'_> {
     /// Puts each step after its cause, and those with the same cause in the order of their times.
     fn into_story(mut self) -> Story {
         let mut children = BTreeMap::<Option<StepId>, Vec<(u64, StepId)>>::new();
-        for (id, (step, cause)) in &self.found {
+        for (id, StoryStep { step, cause }) in &self.found {
             children.entry(*cause).or_default().push((step.time, *id));
         }
+
         let mut children_of = |id, depth: usize| {
             let mut ids = children.remove(&id).unwrap_or_default();
             ids.sort_unstable();
             ids.into_iter().rev().map(move |(_, id)| (depth, id))
         };
+
         let mut stack: Vec<(usize, StepId)> = children_of(None, 0).collect();
         while let Some((depth, id)) = stack.pop() {
-            self.story.steps.extend(self.found.remove(&id).map(|(step, _)| (depth, step)));
+            self.story.steps.extend(self.found.remove(&id).map(|found| (depth, found.step)));
             stack.extend(children_of(Some(id), depth + 1));
         }
         self.story
@@ -252,7 +283,7 @@ struct Matcher<'a> {
     service: &'a str,
     /// The key as a UUID, which is the id of a command or of a trace.
     id: Option<Uuid>,
-    /// Its hash as the idempotency key of a request.
+    /// The hash of the key as the idempotency key of a request.
     request: u64,
     /// The id of a command with this idempotency key that was sent without a request, by its principal.
     commands: HashMap<String, CommandId>,

@@ -21,7 +21,7 @@ pub(crate) struct Step {
     pub(super) number: u32,
     pub(crate) time: u64,
     pub(crate) term: Term,
-    /// Its timers and dead letters have their ids.
+    /// The stored step, with the ids of its timers and dead letters filled in.
     pub(crate) content: pb::Step,
     pub(crate) events: Vec<Record>,
 }
@@ -35,7 +35,7 @@ pub(super) enum Link {
 }
 
 impl Step {
-    /// The command that it has executed.
+    /// The command that this step has executed.
     pub(crate) fn command(&self) -> Option<&pb::CommandCause> {
         crate::engine::replica::command_of(&self.content)
     }
@@ -48,7 +48,7 @@ impl Step {
         self.letters().filter_map(|letter| letter.input.as_ref()).chain(self.content.parks.as_deref())
     }
 
-    /// The keys of the aggregates that it concerns, as far as the log has them.
+    /// The keys of the aggregates that this step concerns, as far as the log has them.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let parked =
             self.content.cause.iter().filter_map(|cause| if let Cause::Parked(key) = cause { Some(key) } else { None });
@@ -69,7 +69,7 @@ impl Step {
             .or_else(|| TraceContext::of_record(&self.events.first()?.headers))
     }
 
-    /// The event that has caused it.
+    /// The event that has caused this step.
     pub(super) fn source(&self) -> Option<&pb::SourceCause> {
         match &self.content.cause {
             Some(Cause::Source(source)) => Some(source),
@@ -111,11 +111,18 @@ struct StepBatch {
 struct Header {
     index: u64,
     time: u64,
-    /// The ids of its first new timer and dead letter. `None`: it has no steps.
-    next_ids: Option<(u64, u64)>,
+    /// `None`: the batch has no steps.
+    next_ids: Option<NextIds>,
 }
 
-/// Says whether a batch is after the one that is searched. `None`: it cannot tell.
+/// The ids of the first new timer and the first new dead letter of a batch.
+#[derive(Clone, Copy)]
+struct NextIds {
+    timer: u64,
+    letter: u64,
+}
+
+/// Says whether a batch is after the one that is searched. `None`: the header does not tell.
 type IsAfter<'f> = &'f (dyn Fn(Header) -> Option<bool> + Sync);
 /// Takes the next batch of a scan. Returns whether to go on.
 type Visit<'f> = &'f mut (dyn FnMut(StepBatch) -> bool + Send);
@@ -126,7 +133,7 @@ pub(super) struct Steps<'a> {
     pub(super) service: &'a str,
     pub(super) partition: u32,
     indexes: Range<u64>,
-    /// Its log time, and how far it has read each source.
+    /// The log time of the partition, and how far its service has read each source.
     now: u64,
     sources: Vec<pb::Position>,
     /// The first batch at or after an index. All searches begin with the same indexes.
@@ -141,9 +148,11 @@ impl<'a> Steps<'a> {
         consistency: Consistency,
     ) -> Result<Self, LogError> {
         let sources = services.query(service, partition, What::Sources(true), consistency).await?.value.sources;
+
         let none = What::Batches(pb::BatchesCall { from: u64::MAX, bytes: 0 });
         let answer = services.query(service, partition, none, consistency).await?.value;
         let pb::StoredBatches { first, end, .. } = answer.batches.unwrap_or_default();
+
         Ok(Steps {
             services,
             service,
@@ -178,10 +187,11 @@ impl<'a> Steps<'a> {
     /// The step that has set a timer, made a dead letter, or parked an input. `None`: it is no longer kept.
     pub(super) async fn producer_of(&mut self, link: Link) -> Result<Option<Step>, LogError> {
         let is_after = |Header { time, next_ids, .. }| match link {
-            Link::Timer(id) => next_ids.map(|(next, _)| next > id),
-            Link::Letter(id) => next_ids.map(|(_, next)| next > id),
+            Link::Timer(id) => next_ids.map(|next| next.timer > id),
+            Link::Letter(id) => next_ids.map(|next| next.letter > id),
             Link::Parked(by) => Some(time > by.time),
         };
+
         let from = match link {
             Link::Parked(by) => self.first_at(by.time).await?,
             _ => self.search(&is_after).await?.saturating_sub(1),
@@ -199,12 +209,14 @@ impl<'a> Steps<'a> {
         if open.is_empty() {
             return Ok(found);
         }
+
         let mut visit = |batch: StepBatch| {
             for later in batch.steps.into_iter().filter(|later| (later.index, later.number) > (step.index, step.number))
             {
                 // A repeating timer is cancelled by the step before its own, which sets the next one.
                 let repeats = matches!(later.content.cause, Some(Cause::Schedule(_)));
                 open.retain(|link| repeats || !later.content.cancelled.iter().any(|id| *link == Link::Timer(*id)));
+
                 if let Some(at) = open.iter().position(|link| later.consumes() == Some(*link)) {
                     open.swap_remove(at);
                     found.push(later);
@@ -224,6 +236,7 @@ impl<'a> Steps<'a> {
             self.sources.iter().find(|read| is_source(&read.topic, read.partition)).map_or(0, |read| read.offset);
         let topic = self.services.log()?.topic(&step.service).filter(|_| !offsets.is_empty() && read > offsets.start);
         let Some(source) = topic.map(|topic| PartitionId::new(topic.id, step.partition)) else { return Ok(Vec::new()) };
+
         let mut skew = FIRST_SKEW;
         loop {
             let from = self.first_at(step.time.saturating_sub(skew)).await?;
@@ -232,12 +245,14 @@ impl<'a> Steps<'a> {
             let mut visit = |batch: StepBatch| {
                 let is_effect = |later: &Step| matches!(&later.content.cause, Some(Cause::Source(event)) if is_source(&event.topic, event.partition) && offsets.contains(&event.offset));
                 found.extend(batch.steps.into_iter().filter(is_effect));
+
                 let Some((_, range)) = batch.sources.into_iter().find(|(id, _)| *id == source) else { return true };
                 first_read.get_or_insert(range.start);
                 range.end < offsets.end.min(read)
             };
             self.scan(from, FIRST_PAGE, &mut visit).await?;
-            // Otherwise they were read before the scan began.
+
+            // Otherwise the events were read before the start of the scan, so it is repeated from an earlier time.
             if first_read.is_some_and(|first| first <= offsets.start) || from <= self.indexes.start || skew > step.time
             {
                 return Ok(found);
@@ -276,6 +291,7 @@ impl<'a> Steps<'a> {
             while let Some(header) = probe.filter(|header| header.index < high && is_after(*header).is_none()) {
                 probe = self.probe(header.index + 1).await?;
             }
+
             match probe.filter(|header| is_after(*header) == Some(false)) {
                 Some(before) => low = before.index + 1,
                 None => high = middle,
@@ -288,6 +304,7 @@ impl<'a> Steps<'a> {
         if let Some(known) = self.probes.get(&index) {
             return Ok(*known);
         }
+
         let mut found = None;
         self.scan(index, 1, &mut |batch| found.replace(batch.header).is_some()).await?;
         self.probes.insert(index, found);
@@ -300,14 +317,16 @@ impl<'a> Steps<'a> {
             let call = What::Batches(pb::BatchesCall { from, bytes });
             let answer = Box::pin(self.services.query(self.service, self.partition, call, Consistency::Stale)).await?;
             let pb::StoredBatches { batches, start_offset, .. } = answer.value.batches.unwrap_or_default();
+
             from = batches.last().map_or(u64::MAX, |last| last.index + 1);
             for stored in batches.into_iter().take_while(|stored| stored.index < self.indexes.end) {
                 if !visit(decode(&service, self.partition, stored, start_offset).map_err(decode_error)?) {
                     return Ok(());
                 }
             }
+
             bytes = (bytes * 2).min(MAX_PAGE);
-            // Reads of a local replica may never wait.
+            // Let other tasks run: reads of a local replica may never wait.
             tokio::task::coop::consume_budget().await;
         }
         Ok(())
@@ -319,8 +338,12 @@ fn decode(service: &Arc<str>, partition: u32, stored: pb::StoredBatch, start: Of
     let batch = Batch::verify(stored.bytes, stored.crc).map_err(|error| error.to_string())?;
     let effects = pb::Effects::decode(batch.effects()).map_err(|error| error.to_string())?;
     let pb::Effects { steps, end, mut next_timer, mut next_letter, .. } = effects;
-    let (index, time) = (stored.index, batch.time().0);
-    let header = Header { index, time, next_ids: (!steps.is_empty()).then_some((next_timer, next_letter)) };
+
+    let index = stored.index;
+    let time = batch.time().0;
+    let next_ids = (!steps.is_empty()).then_some(NextIds { timer: next_timer, letter: next_letter });
+    let header = Header { index, time, next_ids };
+
     let base = end.saturating_sub(batch.records().into());
     let mut events = batch.decode(base).map_err(|error| error.to_string())?.into_iter();
     let term = batch.term().unwrap_or_default();
@@ -333,5 +356,6 @@ fn decode(service: &Arc<str>, partition: u32, stored: pb::StoredBatch, start: Of
         Step { service: service.clone(), partition, index, number, time, term, content, events }
     };
     let steps = (0..).zip(steps).filter(|_| base >= start).map(step).collect();
+
     Ok(StepBatch { header, sources: batch.sources().collect(), steps })
 }

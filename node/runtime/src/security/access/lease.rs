@@ -15,13 +15,13 @@ use tokio::{
 const DURATION: Duration = Duration::from_secs(4);
 /// Pause between two renewals.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The same while requests wait. Strangers can send such requests, so they share a renewal.
+/// Pause between two renewals while requests wait. Strangers can send such requests, so they share a renewal.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The trust of this node in its access grants.
 #[derive(Debug, Default)]
 pub(crate) struct AccessLease {
-    /// When the last confirmation began that has succeeded.
+    /// When the last successful confirmation began.
     confirmed: watch::Sender<Option<Instant>>,
     awaited: Notify,
 }
@@ -41,7 +41,7 @@ impl AccessLease {
         }
     }
 
-    /// Renews it until this is dropped. `log` returns the log once it is open.
+    /// Renews the lease until the future is dropped. `log` returns the log once it is open.
     pub(crate) async fn keep<'a>(&self, log: impl Fn() -> Option<&'a Log>) {
         loop {
             let began = Instant::now();
@@ -52,6 +52,7 @@ impl AccessLease {
             {
                 self.confirmed.send_replace(Some(began));
             }
+
             sleep(MIN_INTERVAL).await;
             drop(timeout(INTERVAL - MIN_INTERVAL, self.awaited.notified()).await);
         }

@@ -23,7 +23,7 @@ pub struct Principal {
 /// Where the rules of a principal come from. They can change while a stream runs.
 #[derive(Clone, Debug)]
 enum Source {
-    /// They never change.
+    /// The rules never change.
     Fixed,
     /// The grant whose token has this hash, and the lease of the node that has authenticated it.
     Grant([u8; 32], Option<Arc<AccessLease>>),
@@ -36,9 +36,9 @@ enum Source {
 #[error("{text}")]
 pub struct AccessDenied {
     text: String,
-    /// The rule that it lacks. `None`: this node cannot tell whether it still has it. Another one may.
+    /// The rule that the principal lacks. `None`: this node cannot tell whether the principal still has it; another node may.
     pub(crate) rule: Option<String>,
-    /// Its credentials are no longer valid, so no rule would help.
+    /// The principal's credentials are no longer valid, so no rule would help.
     pub(crate) is_revoked: bool,
 }
 
@@ -50,6 +50,7 @@ pub(crate) fn check_new_name(name: &str) -> Result<(), String> {
     if name == CLUSTER_KEY {
         return Err(format!("the name {name:?} is reserved: choose another one"));
     }
+
     let short = &name[..name.floor_char_boundary(63)];
     check_name(name).map_err(|_| {
         format!(
@@ -77,7 +78,7 @@ impl Principal {
         Principal { name: CLUSTER_KEY.into(), ..Principal::anyone() }
     }
 
-    /// The same, for as long as this token of the cluster key is valid.
+    /// The holder of the cluster key, for as long as this token of the cluster key is valid.
     pub(crate) fn of_cluster_key(security: Arc<Security>, token: Token) -> Self {
         Principal { source: Source::ClusterKey(security, token), ..Principal::cluster_key() }
     }
@@ -94,12 +95,12 @@ impl Principal {
         })
     }
 
-    /// The same, until its session ends.
+    /// This principal, until its session ends.
     pub(crate) fn until(self, session_end: Timestamp) -> Self {
         Principal { session_end: Some(session_end), ..self }
     }
 
-    /// The same, while this node can confirm its grant.
+    /// This principal, while this node can confirm its grant.
     pub(crate) fn under(mut self, lease: &Arc<AccessLease>) -> Self {
         if let Source::Grant(_, own) = &mut self.source {
             *own = Some(lease.clone());
@@ -117,7 +118,7 @@ impl Principal {
         }
     }
 
-    /// Tells it from an earlier holder of its name.
+    /// When the grant was created. That tells this principal from an earlier holder of its name.
     pub(crate) fn created(&self) -> Timestamp {
         self.created
     }
@@ -141,17 +142,17 @@ impl Principal {
         Principal::of_grant(&log.access_grant(name)?, log.env().clock.now())
     }
 
-    /// Its name. Empty: that of [`Principal::anyone`].
+    /// The name of the principal. Empty for [`Principal::anyone`].
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether it is a person who has signed in to the console.
+    /// Whether the principal is a person who has signed in to the console.
     pub(crate) fn has_session(&self) -> bool {
         self.session_end.is_some()
     }
 
-    /// The id of a producer that it has given this name. Other principals get another id for the same name, and so did an
+    /// The id of this principal's producer with this name. Other principals get another id for the same name, and so did an
     /// earlier holder of its name. All its ids begin with the same four bytes, by which a partition limits its share of the producers.
     pub fn producer_id(&self, name: &[u8]) -> ProducerId {
         let mut hasher = blake3::Hasher::new();
@@ -163,7 +164,7 @@ impl Principal {
         ProducerId(id)
     }
 
-    /// Whether it has a right.
+    /// Whether the principal has a right.
     pub fn may(&self, right: Right<'_>) -> bool {
         right == Right::Cursor(&self.name) || self.rules.allow(right)
     }
@@ -176,6 +177,7 @@ impl Principal {
         if self.may(right) {
             return Ok(());
         }
+
         let name = &self.name;
         let rules = &self.rules;
         let right = right.shortened();
@@ -210,8 +212,7 @@ impl Principal {
         })
     }
 
-    /// Updates its rules to those that it has now. If its token was revoked, or its token or session has expired, it has
-    /// none.
+    /// Reloads the rules of the principal. If its token was revoked, or its token or session has expired, it has none.
     pub fn renew(&mut self, log: &Log) {
         let has_ended = self.session_end.is_some_and(|end| log.env().clock.now() >= end);
         let grant = match &self.source {
@@ -222,16 +223,17 @@ impl Principal {
             Source::Grant(..) if self.session_end.is_some() && self.is_replaced(log) => None,
             Source::Grant(token, _) => log.access_grant_of_token(token),
         };
+
         let current = grant.and_then(|grant| Principal::of_grant(&grant, log.env().clock.now()));
         self.rules = current.map(|principal| principal.rules).unwrap_or_default();
     }
 
-    /// Whether it has no rights at all, as after a revocation.
+    /// Whether the principal has no rights at all, as after a revocation.
     pub(crate) fn has_no_rights(&self) -> bool {
         self.rules == Rules::default()
     }
 
-    /// Whether it certainly has the same rules as when it was authenticated.
+    /// Whether the principal certainly has the same rules as when it was authenticated.
     pub(crate) fn is_unchanged(&self, log: &Log) -> bool {
         let mut current = self.clone();
         current.renew(log);
@@ -257,6 +259,7 @@ impl Principal {
     pub(crate) async fn require_again(log: &Log, name: &str, right: Right<'_>) -> Result<(), AccessDenied> {
         let unknown = || Principal { name: name.into(), rules: Rules::default(), ..Principal::anyone() };
         let check = || Principal::named(log, name).unwrap_or_else(unknown).require(right);
+
         let allowed = async {
             loop {
                 let changed = log.access_changed();

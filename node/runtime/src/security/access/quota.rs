@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// An amount of which each principal may hold a [share](is_fair_share). Clones refer to the same one.
+/// An amount of which each principal may hold a [share](is_fair_share). Clones refer to the same amount.
 #[derive(Clone, Debug)]
 pub(crate) struct Quota {
     limit: usize,
@@ -59,6 +59,7 @@ impl Quota {
         if is_suspended || !is_fair_share(own, held.total + amount, self.limit) {
             return None;
         }
+
         held.total += amount;
         held.by_principal.insert(principal.clone(), own);
         Some(QuotaPermit { quota: self.clone(), principal: principal.clone(), amount })

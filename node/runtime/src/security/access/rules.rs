@@ -51,7 +51,7 @@ impl<'a> Right<'a> {
         }
     }
 
-    /// Whether only operators and administrators have it.
+    /// Whether only operators and administrators have this right.
     pub(crate) fn is_of_operators(&self) -> bool {
         matches!(self, Right::Operate | Right::Admin)
     }
@@ -117,6 +117,7 @@ impl Rules {
         if texts.is_empty() {
             return Err(format!("no rule is given: expected {VALID}"));
         }
+
         let mut rules = BTreeSet::new();
         for text in texts {
             if let Some((_, role)) = ROLES.iter().find(|(name, _)| name == text) {
@@ -131,7 +132,7 @@ impl Rules {
         Ok(Rules(rules))
     }
 
-    /// The rules of a stored grant. Those that only a later version knows allow nothing.
+    /// The rules of a stored grant. Rules that only a later version knows allow nothing.
     pub(crate) fn stored(texts: &[String]) -> Self {
         Rules(texts.iter().filter(|text| Right::of_rule(text).is_some()).cloned().collect())
     }

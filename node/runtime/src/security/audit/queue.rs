@@ -47,8 +47,7 @@ pub(crate) struct AuditQueue {
 /// What is written once a minute.
 #[derive(Debug, Default)]
 struct Counts {
-    /// By event and reason.
-    refusals: BTreeMap<(AuditEvent, String), AuditRecord>,
+    refusals: BTreeMap<RefusalKey, AuditRecord>,
     /// What each principal has used of [`REFUSAL_BURST`].
     used: BTreeMap<String, u32>,
     /// Sign-ins and reads, with the number of their repetitions.
@@ -57,6 +56,13 @@ struct Counts {
     detailed: BTreeMap<(String, String), u32>,
     /// Actions that did not fit into the queue when they ended.
     overflow: Vec<AuditRecord>,
+}
+
+/// Refusals with the same key become one record.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RefusalKey {
+    event: AuditEvent,
+    reason: String,
 }
 
 impl AuditQueue {
@@ -70,8 +76,8 @@ impl AuditQueue {
         self.counted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Must be called before an action of an operator or administrator. `is_urgent`: it may be needed to free the full
-    /// disks that have filled the queue, or to lock out a thief.
+    /// Must be called before an action of an operator or administrator. `is_urgent`: the action may be needed to free the
+    /// full disks that have filled the queue, or to lock out a thief.
     ///
     /// # Errors
     /// [`LogError::Unavailable`] if the queue stays full. The action must be refused then.
@@ -82,7 +88,8 @@ impl AuditQueue {
             let why = "the audit log takes no records, and nothing is done without one: are most nodes running?";
             return Err(LogError::Unavailable(why.into()));
         }
-        // The log lines of the node have it, too, if the node ends before the record is written.
+
+        // The action is logged, too, in case the node ends before its record is written.
         let AuditEvent { principal, address, action } = event;
         tracing::info!(principal, address = address.map(tracing::field::display), action, "audit");
         Ok(())
@@ -106,6 +113,7 @@ impl AuditQueue {
             // One client can have very many addresses.
             event.address = None;
         }
+
         let record = AuditRecord::new(event.clone(), Outcome::Succeeded, "");
         match repeated.get_mut(&event) {
             // The first repetition has its own time.
@@ -132,19 +140,21 @@ impl AuditQueue {
         if self.actions.is_none() {
             return;
         }
+
         let Counts { refusals, used, .. } = &mut *self.counts();
-        let mut key = (event, reason.to_owned());
+        let mut key = RefusalKey { event, reason: reason.to_owned() };
         if !refusals.contains_key(&key) {
-            let used = used.entry(key.0.principal.clone()).or_default();
+            let used = used.entry(key.event.principal.clone()).or_default();
             if *used < REFUSAL_BURST {
                 *used += 1;
             } else {
-                let further = AuditEvent { address: None, action: FURTHER.into(), ..key.0 };
-                key = (further, if keeps_reason { key.1 } else { String::new() });
+                let further = AuditEvent { address: None, action: FURTHER.into(), ..key.event };
+                key = RefusalKey { event: further, reason: if keeps_reason { key.reason } else { String::new() } };
             }
         }
+
         let counted = refusals.entry(key).and_modify(|record| record.count += 1);
-        counted.or_insert_with_key(|(event, reason)| AuditRecord::new(event.clone(), Outcome::Refused, reason));
+        counted.or_insert_with_key(|key| AuditRecord::new(key.event.clone(), Outcome::Refused, &key.reason));
     }
 
     /// Records the connections that a port refuses, and the nodes that join there.
@@ -168,6 +178,7 @@ impl AuditQueue {
         detailed.clear();
         used.values_mut().for_each(|used| *used = used.saturating_sub(REFUSALS_PER_MINUTE));
         used.retain(|_, used| *used > 0);
+
         let counted = mem::take(refusals).into_values().chain(mem::take(repeated).into_values());
         overflow.drain(..).chain(counted).filter(|record| record.count > 0).collect()
     }

@@ -12,20 +12,20 @@ const MAX_TEXT: usize = 500;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// It was carried out.
+    /// The request was carried out.
     Succeeded,
-    /// Its sender had the rights, but it ended with an error.
+    /// The sender had the rights, but the request ended with an error.
     Failed,
-    /// Its sender lacked credentials or a right.
+    /// The sender lacked credentials or a right.
     Refused,
-    /// It may have been carried out: it timed out, or its client left.
+    /// The request may have been carried out: it timed out, or its client left.
     Unknown,
 }
 
 /// A record of the topic `_audit`, stored as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
-    /// When it happened, in RFC 3339. Of several equal ones: the first.
+    /// Time of the request, in RFC 3339. Of several equal requests: that of the first.
     pub time: String,
     /// Name of the principal. Empty: nobody was signed in.
     pub principal: String,
@@ -33,9 +33,9 @@ pub struct AuditRecord {
     pub address: Option<IpAddr>,
     /// What was requested, with its object.
     pub action: String,
-    /// How it has ended.
+    /// How the request has ended.
     pub outcome: Outcome,
-    /// Why it has not succeeded. Empty otherwise.
+    /// Why the request has not succeeded. Empty otherwise.
     pub reason: String,
     /// Number of equal refusals, or of repetitions of a sign-in or a read, within a minute. 1 for everything else.
     pub count: u64,
@@ -47,20 +47,21 @@ impl AuditRecord {
     /// A record of something that happens now. It is not part of the chain yet.
     pub(crate) fn new(event: AuditEvent, outcome: Outcome, reason: &str) -> Self {
         let AuditEvent { principal, address, action } = event;
-        let short = |text: String| text[..text.floor_char_boundary(MAX_TEXT)].to_owned();
-        let time = Timestamp::now().to_string();
-        let previous = String::new();
         AuditRecord {
-            time,
-            principal: short(principal),
+            time: Timestamp::now().to_string(),
+            principal: shorten(&principal),
             address,
-            action: short(action),
+            action: shorten(&action),
             outcome,
-            reason: short(reason.to_owned()),
+            reason: shorten(reason),
             count: 1,
-            previous,
+            previous: String::new(),
         }
     }
+}
+
+fn shorten(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_TEXT)].to_owned()
 }
 
 /// The hash of a record's value, for the record after it.

@@ -23,7 +23,7 @@ const ELEMENT_BYTES: usize = 128;
 /// What follows this many bytes of a body is not counted. By default axum and tonic keep no more, so it is streamed.
 const MAX_KEPT: usize = 4 << 20;
 
-/// The memory of a request. It counts until this and the bodies are dropped.
+/// The memory of a request. It counts until this value and the bodies are dropped.
 #[derive(Clone)]
 pub(crate) struct AnonymousRequest {
     charge: Arc<Charge>,
@@ -50,7 +50,7 @@ pub(crate) fn request_bytes(parts: &Parts) -> usize {
 }
 
 impl AnonymousRequest {
-    /// `None`: there is no memory for it.
+    /// `None`: there is no memory for the request.
     pub(crate) fn begin(connection: &ClientConnection, parts: &Parts) -> Option<Self> {
         let charge = connection.charge(request_bytes(parts))?;
         Some(AnonymousRequest { charge: Arc::new(charge), is_grpc: parts.version == Version::HTTP_2 })
@@ -66,7 +66,7 @@ impl AnonymousRequest {
         })
     }
 
-    /// Each part counts until it is sent.
+    /// Each part of the response counts until it is sent.
     pub(crate) fn count_response(self, body: Body) -> Body {
         count(body, move |data| {
             // Static and shared bytes, such as those of a file in the program, cost nothing.

@@ -24,7 +24,7 @@ struct CheckedBody {
     _memory: Option<QuotaPermit>,
 }
 
-/// Lets a body fail if the rights of its sender change while it arrives. It keeps `memory` for as long.
+/// Lets a body fail if the rights of its sender change while it arrives. The body holds `memory` until it is dropped.
 pub(crate) fn check_late_body(
     guard: &Arc<Guard>,
     principal: &Principal,
@@ -34,6 +34,7 @@ pub(crate) fn check_late_body(
     if !guard.is_on() || body.is_end_stream() {
         return body;
     }
+
     Body::new(CheckedBody {
         body,
         guard: guard.clone(),

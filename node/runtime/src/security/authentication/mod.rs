@@ -30,7 +30,7 @@ pub(crate) async fn authenticate(guard: &Guard, headers: &HeaderMap) -> Result<P
 /// requests from pages of other sites.
 pub(crate) async fn authenticate_token(guard: &Guard, token: Option<&str>) -> Result<Principal, NotSignedIn> {
     if token.and_then(Token::parse).is_none() {
-        // No change of the map can make it valid.
+        // No change of the map can make a missing or malformed token valid.
         return principal_of_token(guard, token);
     }
     wait_for_map(guard, || principal_of_token(guard, token)).await
@@ -54,6 +54,7 @@ async fn wait_for_map(
         Ok(principal) => principal.has_grant() && !lease.is_valid(),
         Err(reason) => *reason == NotSignedIn::UnknownToken,
     };
+
     if may_be_outdated {
         timeout(MAP_DELAY, lease.renewed()).await.map_err(|_| NotSignedIn::Unavailable)?;
         found = find();
@@ -67,6 +68,7 @@ fn principal_of_token(guard: &Guard, token: Option<&str>) -> Result<Principal, N
     if security.key().is_root_token(&token) {
         return Ok(Principal::of_cluster_key(security.clone(), token));
     }
+
     let log = guard.life.opened().ok_or(NotSignedIn::Unavailable)?;
     let grant = log.access_grant_of_token(&token.hash()).ok_or(NotSignedIn::UnknownToken)?;
     Principal::of_grant(&grant, log.env().clock.now()).ok_or(NotSignedIn::Expired)
@@ -76,6 +78,7 @@ fn principal_of_session(guard: &Guard, headers: &HeaderMap) -> Result<Principal,
     let (Some(security), Some(sessions)) = (&guard.keys, guard.sessions(headers)) else {
         return Ok(Principal::anyone());
     };
+
     let log = guard.life.opened().ok_or(NotSignedIn::Unavailable);
     let principal = match sessions.principal_of(headers) {
         Some(name) if name == CLUSTER_KEY => Principal::of_cluster_key(security.clone(), security.key().root_token()),
@@ -83,6 +86,7 @@ fn principal_of_session(guard: &Guard, headers: &HeaderMap) -> Result<Principal,
         None if sessions.has_cookie(headers) => return log.and(Err(NotSignedIn::UnknownToken)),
         None => return Err(NotSignedIn::NoCredentials),
     };
+
     let end = sessions.end_of(headers).unwrap_or_default();
     Ok(principal.until(Timestamp(end.saturating_mul(1_000_000))))
 }

@@ -66,7 +66,7 @@ impl RequestAudit {
         self.state().event.action = action;
     }
 
-    /// Adds to the action what it concerns, unless its path has that.
+    /// Adds the object of the request to the action, unless the path in the action names it already.
     pub(crate) fn add_object(&self, object: &str) {
         let action = &mut self.state().event.action;
         if !action.split('/').any(|segment| segment == object) {
@@ -171,6 +171,7 @@ fn short(text: &str) -> &str {
 fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: &[IpNet]) -> IpAddr {
     let values = headers.get_all("x-forwarded-for").iter().rev();
     let mut earlier = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
+
     let mut address = peer;
     while proxies.iter().any(|proxy| proxy.contains(&address.to_canonical()))
         && let Some(client) = earlier.next().and_then(|text| str::from_utf8(text).ok()?.trim().parse().ok())

@@ -16,7 +16,7 @@ const PREFIX: &str = "cds_";
 
 /// Creates and verifies sessions. `F` returns the hash of the token of a principal, by its name.
 pub(crate) struct Sessions<F> {
-    /// The first one signs. During a rotation of the cluster key there are several.
+    /// The first key signs. During a rotation of the cluster key there are several.
     keys: Vec<[u8; 32]>,
     /// Name of the cookie. It contains the cluster, because clusters on one machine get the cookies of each other.
     cookie: String,
@@ -24,6 +24,14 @@ pub(crate) struct Sessions<F> {
     /// Seconds since 1970.
     now: u64,
     token_hash: F,
+}
+
+/// A session whose MAC is correct, and that has not expired.
+struct ValidSession {
+    principal: String,
+    form_token: Hash,
+    /// Seconds since 1970.
+    end: u64,
 }
 
 impl<F: Fn(&str) -> Option<[u8; 32]>> Sessions<F> {
@@ -60,17 +68,17 @@ impl<F: Fn(&str) -> Option<[u8; 32]>> Sessions<F> {
 
     /// The principal that is signed in by the cookies of a request.
     pub(crate) fn principal_of(&self, headers: &HeaderMap) -> Option<String> {
-        self.find(headers).map(|(principal, ..)| principal)
+        self.find(headers).map(|session| session.principal)
     }
 
     /// What the forms of a session contain. A page of another site cannot know it. `None`: the request has no session.
     pub(crate) fn form_token(&self, headers: &HeaderMap) -> Option<Hash> {
-        self.find(headers).map(|(_, form_token, _)| form_token)
+        self.find(headers).map(|session| session.form_token)
     }
 
     /// When the session of a request ends, in seconds since 1970.
     pub(crate) fn end_of(&self, headers: &HeaderMap) -> Option<u64> {
-        self.find(headers).map(|(.., end)| end)
+        self.find(headers).map(|session| session.end)
     }
 
     /// Whether a request has the cookie of a session, valid or not.
@@ -78,8 +86,8 @@ impl<F: Fn(&str) -> Option<[u8; 32]>> Sessions<F> {
         self.cookies(headers).next().is_some()
     }
 
-    /// The principal, the form token and the end of the session of a request.
-    fn find(&self, headers: &HeaderMap) -> Option<(String, Hash, u64)> {
+    /// The first valid session in the cookies of a request.
+    fn find(&self, headers: &HeaderMap) -> Option<ValidSession> {
         self.cookies(headers).find_map(|session| self.verify(session))
     }
 
@@ -90,16 +98,18 @@ impl<F: Fn(&str) -> Option<[u8; 32]>> Sessions<F> {
         cookies.filter(move |(name, _)| name.trim() == self.cookie).map(|(_, session)| session.trim())
     }
 
-    fn verify(&self, session: &str) -> Option<(String, Hash, u64)> {
+    fn verify(&self, session: &str) -> Option<ValidSession> {
         let session = URL_SAFE_NO_PAD.decode(session.strip_prefix(PREFIX)?).ok()?;
         let (signature, content) = session.split_first_chunk::<32>()?;
         let (end, principal) = content.split_first_chunk::<8>()?;
         let end = u64::from_be_bytes(*end);
         let principal = str::from_utf8(principal).ok()?;
+
         let token_hash = (self.token_hash)(principal).filter(|_| self.now < end)?;
         let key = self.keys.iter().find(|key| mac(key, &token_hash, content) == *signature)?;
+
         // The form token is in pages, but cannot sign a session: the MAC of a session covers more than these 32 bytes.
-        Some((principal.to_owned(), blake3::keyed_hash(key, signature), end))
+        Some(ValidSession { principal: principal.to_owned(), form_token: blake3::keyed_hash(key, signature), end })
     }
 }
 
@@ -110,7 +120,7 @@ fn mac(key: &[u8; 32], token_hash: &[u8; 32], content: &[u8]) -> Hash {
 }
 
 impl Guard {
-    /// Whether a client uses TLS, up to this node or to a proxy. One that lies only gets stricter rules.
+    /// Whether a client uses TLS, up to this node or to a proxy. A client that lies only gets stricter rules.
     pub(crate) fn uses_https(&self, headers: &HeaderMap) -> bool {
         self.life.config.is_https()
             || headers.get("x-forwarded-proto").is_some_and(|scheme| scheme.as_bytes().starts_with(b"https"))
