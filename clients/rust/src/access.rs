@@ -36,6 +36,7 @@ impl Admin {
         let cluster = self.cluster_id()?;
         let valid_seconds = valid_for.map(|time| time.as_secs());
         let request = v1::CreateAccessRequest { name: name.to_owned(), rules: rules.to_vec(), valid_seconds };
+
         let created = self
             .call(CallKind::NonIdempotent, |mut node| {
                 let request = request.clone();
@@ -45,7 +46,7 @@ impl Admin {
         credentials(name, cluster, created)
     }
 
-    /// Creates other credentials for a name, with its rules and its idempotency keys. The earlier ones stay valid for
+    /// Creates new credentials for a name, which keeps its rules and its idempotency keys. The earlier credentials stay valid for
     /// `overlap`, unless they expire before. `valid_for` is needed if they expire.
     ///
     /// # Errors
@@ -60,6 +61,7 @@ impl Admin {
         let valid_seconds = valid_for.map(|time| time.as_secs());
         let request =
             v1::RenewAccessRequest { name: name.to_owned(), valid_seconds, overlap_seconds: overlap.as_secs() };
+
         let renewed = self.call(CallKind::NonIdempotent, |mut node| {
             let request = request.clone();
             async move { Ok(node.renew_access(request).await?.into_inner()) }
@@ -93,17 +95,10 @@ impl Admin {
         let list = |mut node: AdminClient<Channel>| async move {
             Ok(node.list_access(v1::ListAccessRequest {}).await?.into_inner())
         };
-        let info = |v1::Access { name, rules, expires, created, overlap_ends }| AccessInfo {
-            name,
-            rules,
-            expires: expires.map(Timestamp::from),
-            created: created.unwrap_or_default().into(),
-            overlap_ends: overlap_ends.map(Timestamp::from),
-        };
-        Ok(self.call(CallKind::Read, list).await?.access.into_iter().map(info).collect())
+        Ok(self.call(CallKind::Read, list).await?.access.into_iter().map(access_info).collect())
     }
 
-    /// Revokes credentials. Running streams with them end. Returns `false` if there was no such name.
+    /// Revokes credentials. Running streams that use them end. Returns `false` if there was no such name.
     ///
     /// # Errors
     /// `NotAllowed`, `Unavailable`, `UnknownOutcome`.
@@ -114,6 +109,17 @@ impl Admin {
             async move { Ok(node.revoke_access(request).await?.into_inner()) }
         });
         Ok(revoked.await?.existed)
+    }
+}
+
+fn access_info(access: v1::Access) -> AccessInfo {
+    let v1::Access { name, rules, expires, created, overlap_ends } = access;
+    AccessInfo {
+        name,
+        rules,
+        expires: expires.map(Timestamp::from),
+        created: created.unwrap_or_default().into(),
+        overlap_ends: overlap_ends.map(Timestamp::from),
     }
 }
 

@@ -21,7 +21,7 @@ use tonic::{Response, Status};
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node takes up to a second to find the lag of its consumers.
 const DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(4);
-/// Pause between two requests for the members. The first one comes sooner.
+/// Pause between two requests for the list of members. The first request comes sooner.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The topic of the cluster map, of which every node has a replica.
 const CLUSTER_TOPIC: &str = "_cluster";
@@ -69,6 +69,7 @@ impl AdminNodes {
                     _ => {}
                 }
             }
+
             drop(nodes);
             sleep(REFRESH_INTERVAL).await;
         }
@@ -96,7 +97,7 @@ async fn answer_of<T>(
 /// Settings of an existing topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicInfo {
-    /// Tells it from an earlier or later topic with the same name.
+    /// Distinguishes the topic from earlier and later topics with the same name.
     pub id: u32,
     /// Name of the topic.
     pub name: String,
@@ -130,7 +131,7 @@ pub struct NodeView {
     pub is_voter: bool,
     /// Number of partitions that have a replica on this node.
     pub partitions: u32,
-    /// Its code of each service, with the versions.
+    /// The build of each service on this node, with its versions.
     pub builds: Vec<ServiceBuild>,
     /// The latest protocol version that its build knows. The cluster uses the lowest one of all members. 0: unknown.
     pub protocol: u32,
@@ -184,9 +185,9 @@ pub struct PartitionView {
     pub end_offset: u64,
     /// Size of the log of one replica in bytes, with its key index.
     pub bytes: u64,
-    /// Approximate size of its checkpoints in bytes. Those of a service have its state, which no retention deletes.
+    /// Approximate size of the checkpoints in bytes. The checkpoints of a service hold its state, which retention does not delete.
     pub state_bytes: u64,
-    /// Why records are kept although the retention lets them go.
+    /// Why records are kept although the retention allows their deletion.
     pub retention_delay: Option<String>,
 }
 
@@ -272,6 +273,7 @@ impl Admin {
         if endpoints.is_empty() {
             return Err(Error::Invalid("no endpoints: pass at least one admin address (host:port)".into()));
         }
+
         let nodes =
             Arc::new(AdminNodes { pool, configured: endpoints, learned: Mutex::default(), refresher: Once::new() });
         let timeout = timeout.min(MAX_TIMEOUT);
@@ -313,20 +315,17 @@ impl Admin {
         let known = &self.nodes.endpoints();
         let (mut answers, errors) = self.ask_all(known).await;
         if answers.is_empty() {
-            let is_answer = |error: &&Error| error.is_denied() || matches!(error, Error::Protocol(_));
-            let reason = |error: &Error| match error {
-                Error::Unreachable(reason) => reason.clone(),
-                error => error.to_string(),
-            };
-            let no_answer = || Error::Unreachable(errors.iter().map(reason).collect::<Vec<_>>().join("; "));
-            return Err(errors.iter().find(is_answer).cloned().unwrap_or_else(no_answer));
+            return Err(summarize_errors(&errors));
         }
+
         // The answers name the other nodes.
         let mut others: Vec<String> = answers.iter().flat_map(|a| &a.nodes).map(|n| n.admin.clone()).collect();
         others.sort();
         others.dedup();
         others.retain(|address| !address.is_empty() && !known.contains(address));
-        answers.extend(self.ask_all(&others).await.0);
+        let (other_answers, _) = self.ask_all(&others).await;
+        answers.extend(other_answers);
+
         Ok(merge(&answers))
     }
 
@@ -369,12 +368,15 @@ impl Admin {
         let nodes = self.cluster().await?.nodes.into_iter().filter(|node| node.pid.is_some()).map(|node| node.admin);
         // The configured addresses may be the only ones that this client reaches.
         let addresses: BTreeSet<String> = nodes.chain(self.nodes.configured.clone()).collect();
-        let report = async |address: &String| {
-            let mut node = self.nodes.pool.admin(address)?;
-            answer_of(address, STATUS_TIMEOUT, node.report_backup(run.clone())).await.map(drop)
-        };
-        let results = futures::future::join_all(addresses.iter().map(report)).await;
+
+        let reports = addresses.iter().map(|address| self.report_backup_to(address, run));
+        let results = futures::future::join_all(reports).await;
         results.into_iter().reduce(Result::or).expect("a client has an address")
+    }
+
+    async fn report_backup_to(&self, address: &str, run: &v1::BackupRun) -> Result<(), Error> {
+        let mut node = self.nodes.pool.admin(address)?;
+        answer_of(address, STATUS_TIMEOUT, node.report_backup(run.clone())).await.map(drop)
     }
 
     /// Creates a topic with default settings, and waits until each partition has a leader. `replication` `None`: 3, or
@@ -415,6 +417,7 @@ impl Admin {
         let service = service.unwrap_or_default();
         let retention = Some(retention.into());
         let request = v1::CreateTopicRequest { name, partitions, replication, key_index, service, retention };
+
         let answer = self
             .call(CallKind::NonIdempotent, |mut node| {
                 let request = request.clone();
@@ -458,7 +461,7 @@ impl Admin {
         self.delete(v1::DeleteTopicRequest { name: name.to_owned(), force: false }).await
     }
 
-    /// Deletes a topic even if it is that of a service, whose state is then lost. A node that starts with this service creates
+    /// Deletes a topic even if it belongs to a service, whose state is then lost. A node that starts with this service creates
     /// the topic again, empty.
     ///
     /// # Errors
@@ -505,12 +508,14 @@ impl Admin {
         let mut doubt = false;
         let mut answer = None;
         let mut attempts = 0..;
+
         loop {
             let attempt: usize = attempts.next().expect("the range has no end");
             let address = &endpoints[attempt % endpoints.len()];
             let left = deadline.saturating_duration_since(Instant::now());
             // A hanging node must not use up the whole timeout of a call that another node can answer.
             let bound = if kind.may_repeat() { left.min(ATTEMPT_TIMEOUT) } else { left };
+
             // A call that cannot be repeated is not sent to a hanging node at all, if there is another one.
             let is_checked = !kind.may_repeat() && attempt + 1 < endpoints.len();
             let error = if is_checked && let Err(Error::Timeout(why)) = self.node_status(address).await {
@@ -522,13 +527,15 @@ impl Admin {
                     Err(_) => Error::Timeout(format!("{address} did not answer within {bound:.1?}")),
                 }
             };
+
             doubt |= may_have_taken_effect(&error);
-            // The answer of a node says more than the failed connection to another one.
+            // Prefer the error that a node returned: it names the cause, and a failed connection to another node does not.
             let error = match (error, &answer) {
                 (Error::Unreachable(_), Some(answer)) if attempt + 1 >= endpoints.len() => Error::clone(answer),
                 (error @ Error::Unreachable(_), _) => error,
                 (error, _) => answer.insert(error).clone(),
             };
+
             let is_waiting = !matches!(error, Error::Unreachable(_) | Error::UnknownTopic(_));
             let pause = match retry::next_step(&error, kind, address) {
                 // A node updates its map before it refuses a change, and each attempt is a record in the audit log.
@@ -554,12 +561,58 @@ pub(crate) fn topic(topic: v1::Topic) -> TopicInfo {
     TopicInfo { id, name, partitions, replication, key_index, service, retention }
 }
 
+/// Returns the error for a round of status requests that all failed.
+fn summarize_errors(errors: &[Error]) -> Error {
+    if let Some(answer) = errors.iter().find(|error| error.is_denied() || matches!(error, Error::Protocol(_))) {
+        return answer.clone();
+    }
+
+    let reasons = errors.iter().map(|error| match error {
+        Error::Unreachable(reason) => reason.clone(),
+        error => error.to_string(),
+    });
+    Error::Unreachable(reasons.collect::<Vec<_>>().join("; "))
+}
+
 /// Merges the answers of several nodes.
 pub(crate) fn merge(answers: &[v1::NodeStatusResponse]) -> ClusterStatus {
     // Nodes that lag behind may still list members that have left.
     let newest = answers.iter().max_by_key(|answer| map_offset(answer));
+    let nodes = merge_nodes(answers, newest);
+    let topics: BTreeMap<String, TopicInfo> =
+        newest.iter().flat_map(|a| &a.topics).map(|t| (t.name.clone(), topic(t.clone()))).collect();
+    let moves = answers.iter().flat_map(|answer| &answer.moves);
+    let moves: BTreeMap<(&str, u32), MoveView> =
+        moves.map(|found| ((&*found.topic, found.partition), found.into())).collect();
+
+    // A partition for which no replica has answered is listed, too, without a leader.
+    let expected = newest.into_iter().flat_map(|answer| &answer.topics).flat_map(|topic| {
+        (0..topic.partitions).map(|partition| PartitionView {
+            topic: topic.name.clone(),
+            partition,
+            ..PartitionView::default()
+        })
+    });
+    let mut partitions = BTreeMap::new();
+    for view in expected.chain(merge_partitions(answers)) {
+        partitions.insert((view.topic.clone(), view.partition), view);
+    }
+
+    ClusterStatus {
+        services: merge_services(answers, &nodes, &topics),
+        partitions: partitions.into_values().collect(),
+        nodes: nodes.into_values().collect(),
+        topics: topics.into_values().collect(),
+        moves: moves.into_values().collect(),
+        pending_moves: newest.map_or(0, |answer| answer.pending_moves),
+    }
+}
+
+/// Returns the members that `newest` lists, by id, each with the status that it reports itself.
+fn merge_nodes(answers: &[v1::NodeStatusResponse], newest: Option<&v1::NodeStatusResponse>) -> BTreeMap<u64, NodeView> {
     let listed = newest.into_iter().flat_map(|answer| &answer.nodes);
     let mut nodes: BTreeMap<u64, NodeView> = listed.map(|node| (node.id, node_view(node))).collect();
+
     for node in answers.iter().flat_map(|answer| &answer.nodes) {
         let Some(view) = nodes.get_mut(&node.id) else { continue };
         // A node may not know all addresses of another node yet.
@@ -571,45 +624,23 @@ pub(crate) fn merge(answers: &[v1::NodeStatusResponse]) -> ClusterStatus {
             }
         }
     }
+
     for answer in answers {
         if let Some(view) = nodes.get_mut(&answer.node) {
             view.pid = Some(answer.pid);
             view.ready = answer.ready;
             view.version.clone_from(&answer.version);
-            let failing = answer.checks.iter().filter(|check| !check.ok);
             view.disk = answer.disk.as_ref().map(|disk| DiskView {
                 space: disk.space.clone(),
                 free_bytes: disk.free_bytes,
                 total_bytes: disk.total_bytes,
             });
+            let failing = answer.checks.iter().filter(|check| !check.ok);
             view.waiting_for = failing.map(|check| format!("{}: {}", check.name, check.detail)).collect();
         }
     }
-    let topics: BTreeMap<String, TopicInfo> =
-        newest.iter().flat_map(|a| &a.topics).map(|t| (t.name.clone(), topic(t.clone()))).collect();
-    let moves = answers.iter().flat_map(|answer| &answer.moves);
-    let moves: BTreeMap<(&str, u32), MoveView> =
-        moves.map(|found| ((&*found.topic, found.partition), found.into())).collect();
-    let mut partitions = BTreeMap::new();
-    // One of which no replica has answered is listed, too, without a leader.
-    let expected = newest.into_iter().flat_map(|answer| &answer.topics).flat_map(|topic| {
-        (0..topic.partitions).map(|partition| PartitionView {
-            topic: topic.name.clone(),
-            partition,
-            ..PartitionView::default()
-        })
-    });
-    for view in expected.chain(merge_partitions(answers)) {
-        partitions.insert((view.topic.clone(), view.partition), view);
-    }
-    ClusterStatus {
-        services: merge_services(answers, &nodes, &topics),
-        partitions: partitions.into_values().collect(),
-        nodes: nodes.into_values().collect(),
-        topics: topics.into_values().collect(),
-        moves: moves.into_values().collect(),
-        pending_moves: newest.map_or(0, |answer| answer.pending_moves),
-    }
+
+    nodes
 }
 
 /// What the cluster map says about a node.
@@ -637,10 +668,24 @@ fn map_offset(answer: &v1::NodeStatusResponse) -> u64 {
     answer.partitions.iter().find(|partition| partition.topic == CLUSTER_TOPIC).map_or(0, |map| map.end_offset)
 }
 
+/// The status of a partition as one replica reports it.
+#[derive(Clone, Copy)]
+struct ReplicaReport<'a> {
+    node: u64,
+    status: &'a v1::PartitionStatus,
+}
+
+impl ReplicaReport<'_> {
+    fn is_better_than(&self, other: &Self) -> bool {
+        let rank = |status: &v1::PartitionStatus| (status.term, status.role == "leader", status.end_offset);
+        rank(self.status) > rank(other.status)
+    }
+}
+
 /// Returns the status of each partition from its leader. If no leader answers, takes the replica with the newest term
 /// and the most records; its `leader` counts only if that node answered.
 fn merge_partitions(answers: &[v1::NodeStatusResponse]) -> Vec<PartitionView> {
-    let mut best: BTreeMap<(&str, u32), (u64, &v1::PartitionStatus)> = BTreeMap::new();
+    let mut best: BTreeMap<(&str, u32), ReplicaReport<'_>> = BTreeMap::new();
     let mut delays = BTreeMap::new();
     for answer in answers {
         for status in &answer.partitions {
@@ -650,19 +695,21 @@ fn merge_partitions(answers: &[v1::NodeStatusResponse]) -> Vec<PartitionView> {
                     format!("on node {}, {}", answer.node, status.retention_delay),
                 );
             }
-            let rank = |s: &v1::PartitionStatus| (s.term, s.role == "leader", s.end_offset);
-            let slot = best.entry((&status.topic, status.partition)).or_insert((answer.node, status));
-            if rank(status) > rank(slot.1) {
-                *slot = (answer.node, status);
+
+            let report = ReplicaReport { node: answer.node, status };
+            let slot = best.entry((&status.topic, status.partition)).or_insert(report);
+            if report.is_better_than(slot) {
+                *slot = report;
             }
         }
     }
+
     let answered = |node: &u64| answers.iter().any(|answer| answer.node == *node);
     best.into_values()
-        .map(|(from, status)| PartitionView {
+        .map(|ReplicaReport { node, status }| PartitionView {
             topic: status.topic.clone(),
             partition: status.partition,
-            leader: if status.role == "leader" { Some(from) } else { status.leader.filter(answered) },
+            leader: if status.role == "leader" { Some(node) } else { status.leader.filter(answered) },
             term: status.term,
             replicas: status.replicas.clone(),
             start_offset: status.start_offset,

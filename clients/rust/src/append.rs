@@ -95,6 +95,7 @@ impl Client {
         if let Some(other) = records.iter().position(|record| record.key.as_ref() != Some(&key)) {
             return Err(Error::Invalid(format!("the key of record {other} differs from the key of the append")));
         }
+
         let partition = match partition {
             Some(partition) => partition,
             None => partition_for_key(&key, self.partitions(topic).await?),
@@ -121,6 +122,7 @@ impl Client {
             producer: None,
             expect: Some(expect),
         };
+
         let mut producer = self.producer_ids().lease(topic, partition);
         loop {
             request.producer = Some(producer.stamp());
@@ -128,6 +130,7 @@ impl Client {
                 let request = request.clone();
                 async move { Ok(node.append(request).await?.into_inner()) }
             });
+
             match answer.await {
                 Ok(answer) => {
                     producer.advance(count);

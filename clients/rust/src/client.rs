@@ -138,10 +138,12 @@ impl ClientBuilder {
         if self.endpoints.is_empty() {
             return Err(Error::Invalid("no endpoints: pass at least one gRPC address (host:port)".into()));
         }
+
         let pool = Pool::new(self.connect_timeout, self.name.as_deref(), self.credentials.as_ref())?;
         for endpoint in &self.endpoints {
             pool.endpoint(endpoint)?;
         }
+
         let inner = Inner {
             pool,
             routes: Routes::new(self.endpoints.clone()),
@@ -151,6 +153,7 @@ impl ClientBuilder {
             options: self,
         };
         let client = Client { inner: Arc::new(inner), appenders: Arc::default() };
+
         client.find_any_node().await?;
         tokio::spawn(refresh(Arc::downgrade(&client.inner)));
         Ok(client)
@@ -183,15 +186,17 @@ async fn refresh(client: Weak<Inner>) {
         sleep(REFRESH_INTERVAL).await;
         let Some(inner) = client.upgrade() else { return };
         let client = Client { inner, appenders: Arc::default() };
+
         let mut addresses = client.routes().all_endpoints();
         if client.pool().gateway().is_some() {
             addresses.sort_by_key(|address| !client.inner.options.endpoints.contains(address));
         } else {
-            // In turns, because a node that is cut off has an old list. Configured addresses of no member stay last.
+            // Ask the members in turn, because a node that is cut off has an old list. Other configured addresses stay last.
             let members = client.routes().endpoints().len().min(addresses.len());
             let after = addresses[..members].iter().position(|address| Some(address) == last.as_ref());
             addresses[..members].rotate_left(after.map_or(0, |at| at + 1));
         }
+
         for address in addresses {
             if client.discover_at(&address, ATTEMPT_TIMEOUT).await.is_ok() {
                 last = Some(address);
@@ -243,12 +248,13 @@ impl Client {
         self.ask_any_node(Some(topic)).await
     }
 
-    /// Asks one node after the other about a topic. `None`: about the way to the nodes.
+    /// Asks one node after the other about a topic. Without a topic, finds out how to reach the nodes.
     async fn ask_any_node(&self, topic: Option<&str>) -> Result<Topology, Error> {
         let deadline = Instant::now() + self.timeout();
         let mut backoff = PAUSES;
         let mut unknown = 0;
         let mut failures = 0;
+
         loop {
             let address = self.routes().next_endpoint(failures);
             let left = deadline.saturating_duration_since(Instant::now());
@@ -260,9 +266,11 @@ impl Client {
                 Ok(topology) => return Ok(topology),
                 Err(error) => error,
             };
+
             failures += 1;
             // A node may not know a new topic yet. The topic is unknown only if all nodes say so.
             unknown += usize::from(matches!(error, Error::UnknownTopic(_)));
+
             let pause = match retry::next_step(&error, CallKind::Read, &address) {
                 _ if unknown >= self.routes().endpoints().len() => None,
                 NextStep::GiveUp => None,
@@ -331,6 +339,7 @@ impl Client {
         if let Some(appender) = appenders.get(topic) {
             return appender.clone();
         }
+
         let client = Client { inner: self.inner.clone(), appenders: Arc::default() };
         let appender = client.producer(topic).shared().build();
         appenders.insert(topic.to_owned(), appender.clone());
@@ -363,6 +372,7 @@ impl Client {
         let mut backoff = PAUSES;
         let mut node_error = None::<Error>;
         let mut doubt = false;
+
         loop {
             let leader = match hint.take() {
                 Some(address) => Leader { address, term: 0 },
@@ -375,7 +385,8 @@ impl Client {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            // A leader that has confirmed its leadership knows the topic's name. So the call means a topic that was deleted.
+
+            // A leader that has confirmed its leadership knows the topic's name. So the call refers to a deleted topic of that name.
             let is_deleted = matches!((&node_error, &error), (Some(Error::UnknownTopic(_)), Error::UnknownTopic(_)))
                 && is_lost(lost.as_ref(), &leader.address);
             let step = if is_deleted { NextStep::GiveUp } else { retry::next_step(&error, kind, &leader.address) };
@@ -383,6 +394,7 @@ impl Client {
             if !matches!(error, Error::Unreachable(_) | Error::Lost(_) | Error::Timeout(_)) {
                 node_error = Some(error.clone());
             }
+
             let pause = match step {
                 NextStep::GiveUp => return Err(kind.final_error(error, doubt)),
                 NextStep::After(pause) => pause.max(retry::pause(&mut backoff)),
@@ -399,6 +411,7 @@ impl Client {
                     retry::pause(&mut backoff)
                 }
             };
+
             if Instant::now() + pause + MIN_ATTEMPT >= deadline {
                 return Err(kind.final_error(prefer_node_error(error, node_error), doubt));
             }
@@ -428,6 +441,7 @@ impl Client {
             sleep(SILENCE_LIMIT).await;
             self.newer_leader(topic, partition, leader).await
         };
+
         tokio::select! {
             biased;
             answer = call => match answer {
@@ -473,6 +487,7 @@ impl Client {
         let mut selector = NodeSelector::new(self, partition, only);
         let mut doubt = false;
         let mut last_reason = String::new();
+
         loop {
             let address = selector.next();
             let bound = deadline.saturating_duration_since(Instant::now()).min(attempt);
@@ -481,11 +496,13 @@ impl Client {
                 Ok(Err(status)) => Error::from_status(&status, &address),
                 Err(_) => Error::Timeout(format!("{address} did not answer within {bound:.1?}{last_reason}")),
             };
+
             // The last attempt has little time, so its timeout would hide the cause.
             if let Error::Unavailable(why) = &error {
                 last_reason = format!("; before that: {why}");
             }
             doubt |= may_have_taken_effect(&error);
+
             match selector.failed(&error, &address) {
                 Some(pause) if Instant::now() + pause + MIN_ATTEMPT < deadline => sleep(pause).await,
                 _ => return Err(kind.final_error(selector.conclude(error), doubt)),
@@ -556,10 +573,12 @@ impl<'a> NodeSelector<'a> {
         if let Some(only) = self.only {
             return only.to_owned();
         }
+
         let routes = self.client.routes();
         let (topic, partition) = self.partition;
         let leader = if self.leader_tried { None } else { routes.leader(topic, partition, None) };
         self.leader_tried = true;
+
         let follow = self.follow.take().or(leader.map(|leader| leader.address));
         follow.unwrap_or_else(|| routes.next_endpoint(self.failures))
     }
@@ -567,7 +586,10 @@ impl<'a> NodeSelector<'a> {
     /// Resets the pauses and counters, because a node answered.
     pub(crate) fn succeeded(&mut self) {
         self.backoff.reset();
-        (self.followed, self.failures, self.unknown_topic, self.leader_tried) = (0, 0, 0, false);
+        self.followed = 0;
+        self.failures = 0;
+        self.unknown_topic = 0;
+        self.leader_tried = false;
         self.node_error = None;
     }
 
@@ -577,11 +599,13 @@ impl<'a> NodeSelector<'a> {
             self.node_error = Some(error.clone());
         }
         self.failures += 1;
+
         // A node may not know a new topic yet. The topic is unknown only if all nodes say so.
         self.unknown_topic += usize::from(matches!(error, Error::UnknownTopic(_)));
         if self.unknown_topic >= self.client.routes().endpoints().len() {
             return None;
         }
+
         let only = self.only.is_some();
         match retry::next_step(error, CallKind::Read, address) {
             NextStep::GiveUp => None,

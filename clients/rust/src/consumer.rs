@@ -56,20 +56,37 @@ impl StartAt {
         })
     }
 
-    /// Returns the position of a cursor, or this one if there is none, and whether there is one.
+    /// Returns the position of the cursor `name`, or this start if the cursor does not exist.
     pub(crate) async fn unless_cursor(
         self,
         client: &Client,
         (topic, partition): (&str, u32),
         name: &str,
-    ) -> Result<(Position, bool), Error> {
+    ) -> Result<CursorStart, Error> {
         let found = client.fetch_cursor(topic, partition, name, &ReadOptions::default()).await?;
         let offset = match &found.cursor {
             Some(cursor) => cursor.offset,
             None => self.offset(client, topic, partition).await?,
         };
-        Ok((Position { offset, topic_id: found.topic_id, restore_id: Some(found.restore_id) }, found.cursor.is_some()))
+
+        let position = Position { offset, topic_id: found.topic_id, restore_id: Some(found.restore_id) };
+        Ok(CursorStart { position, has_cursor: found.cursor.is_some() })
     }
+}
+
+/// Where the reader of a named cursor starts.
+pub(crate) struct CursorStart {
+    pub(crate) position: Position,
+    /// `false`: the cursor does not exist yet, and the position comes from [`StartAt`].
+    pub(crate) has_cursor: bool,
+}
+
+/// Where a consumer starts in one partition.
+#[derive(Clone, Copy, Debug)]
+struct PartitionStart {
+    position: Position,
+    /// The fence of the acquired cursor. 0 without a cursor.
+    fence: u64,
 }
 
 /// Configures a [`Consumer`]. Created by [`Client::consumer`].
@@ -198,8 +215,8 @@ impl ConsumerBuilder {
 
     /// Finds the start offsets, takes over the cursor if there is one, and subscribes.
     ///
-    /// Without a cursor, a partition that is down is read once it is back, if any other one works. A cursor is taken over in all
-    /// partitions now: later that could fence a newer consumer. The members of a [group](Client::group) have no such limit.
+    /// Without a cursor, one available partition is enough: the others are read once they are back. With a cursor, all partitions must
+    /// be available, because a later takeover could fence a newer consumer. The members of a [group](Client::group) have no such limit.
     ///
     /// # Errors
     /// `UnknownTopic`, `PartitionOutOfRange`, and the errors of [`Client::offsets`] and [`Client::acquire_cursor`].
@@ -221,30 +238,33 @@ impl ConsumerBuilder {
             0 => CREDIT,
             credit => (credit / partitions.len().max(1) as u64).max(MIN_CREDIT),
         };
+
         let (records, incoming) = mpsc::channel(partitions.len().max(1));
         let mut tasks = JoinSet::new();
         let mut positions = BTreeMap::new();
-        let mut fences = BTreeMap::new();
+        let mut acquired = BTreeMap::new();
         for (partition, start) in partitions.into_iter().zip(starts) {
-            let (position, fence) = match start {
+            let start = match start {
                 Err(error) if may_wait && error.is_retryable() => {
                     tasks.spawn(self.clone().forward_when_back(partition, share, records.clone()));
                     continue;
                 }
                 start => start?,
             };
-            let subscription = self.client.subscribe_at(&self.topic, partition, position).credit(share);
+            let subscription = self.client.subscribe_at(&self.topic, partition, start.position).credit(share);
             tasks.spawn(forward_records(partition, (self.topic.clone(), partition), subscription, records.clone()));
-            positions.insert(partition, position.offset);
-            fences.insert(partition, (position, fence));
+            positions.insert(partition, start.position.offset);
+            acquired.insert(partition, start);
         }
+
         let mut failure = None;
-        let committer = self.cursor.map(|name| Arc::new(CursorCommitter::new(self.client, self.topic, name, fences)));
+        let committer = self.cursor.map(|name| Arc::new(CursorCommitter::new(self.client, self.topic, name, acquired)));
         if let (Some(committer), Some(interval)) = (&committer, self.commit_every) {
             let (fenced, failed) = oneshot::channel();
             tasks.spawn(committer.clone().commit_periodically(interval, fenced));
             failure = Some(failed);
         }
+
         Ok(Consumer { incoming, positions, in_progress: None, committer, failure, ended: false, tasks })
     }
 
@@ -257,7 +277,7 @@ impl ConsumerBuilder {
     ) {
         let position = loop {
             let error = match self.start_position(partition).await {
-                Ok((position, _)) => break position,
+                Ok(start) => break start.position,
                 Err(error) => error,
             };
             let is_last = is_final(&error);
@@ -270,19 +290,19 @@ impl ConsumerBuilder {
         forward_records(partition, (self.topic, partition), subscription, records).await;
     }
 
-    /// Returns where a partition starts, and the fence of its cursor (0 without a cursor).
-    async fn start_position(&self, partition: u32) -> Result<(Position, u64), Error> {
-        let (client, topic) = (&self.client, &self.topic);
+    /// Returns where to start in a partition. Takes over the cursor, if the consumer has one.
+    async fn start_position(&self, partition: u32) -> Result<PartitionStart, Error> {
+        let ConsumerBuilder { client, topic, .. } = self;
         let Some(name) = &self.cursor else {
             let offset = self.start.offset(client, topic, partition).await?;
             let position = match self.start {
                 StartAt::Offset(_) => Position { offset, topic_id: self.topic_id, restore_id: self.restore_id },
                 StartAt::Start | StartAt::End => Position { offset, ..Position::default() },
             };
-            return Ok((position, 0));
+            return Ok(PartitionStart { position, fence: 0 });
         };
 
-        let (position, has_cursor) = self.start.unless_cursor(client, (topic, partition), name).await?;
+        let CursorStart { position, has_cursor } = self.start.unless_cursor(client, (topic, partition), name).await?;
         if !has_cursor {
             // Store the start offset before acquiring the cursor. After a crash in between, the next consumer starts
             // there too.
@@ -292,8 +312,9 @@ impl ConsumerBuilder {
                 Err(error) => return Err(error),
             }
         }
-        let mine = client.acquire_cursor(topic, partition, name).await?;
-        Ok((Position { offset: mine.offset, ..position }, mine.fence))
+
+        let cursor = client.acquire_cursor(topic, partition, name).await?;
+        Ok(PartitionStart { position: Position { offset: cursor.offset, ..position }, fence: cursor.fence })
     }
 }
 
@@ -312,7 +333,7 @@ pub struct Records {
     pub end_offset: u64,
     /// Number of records before these that the consumer has missed, because the retention of the topic deleted them.
     pub missed: u64,
-    /// Tells the topic from a later one with its name. If you store `next_offset` yourself, store this with it, for
+    /// Distinguishes the topic from a later one with the same name. If you store `next_offset` yourself, store this with it, for
     /// [`ConsumerBuilder::topic_id`].
     pub topic_id: u32,
     /// Identifies the last restore of the cluster from a backup; 0 if there was none. If you store `next_offset`
@@ -455,9 +476,11 @@ impl Stream for Consumer {
         if this.ended {
             return Poll::Ready(None);
         }
+
         if let Some(committer) = &this.committer {
             committer.mark_processed(this.in_progress);
         }
+
         if let Some(failure) = &mut this.failure
             && let Poll::Ready(ended) = Pin::new(failure).poll(cx)
         {
@@ -467,6 +490,7 @@ impl Stream for Consumer {
                 return Poll::Ready(Some(Err(error)));
             }
         }
+
         let Some((partition, item)) = std::task::ready!(this.incoming.poll_recv(cx)) else {
             this.ended = true;
             return Poll::Ready(None);
@@ -479,7 +503,8 @@ impl Stream for Consumer {
             // The cursor was restored with its partition, so a commit would be refused.
             Err(Error::Restored { .. }) => {
                 this.tasks.abort_all();
-                (this.committer, this.ended) = (None, true);
+                this.committer = None;
+                this.ended = true;
             }
             Err(error) => this.ended = is_final(error),
         }
@@ -518,7 +543,9 @@ pub(crate) async fn forward_records<T: Copy>(
             subscription.skip_to(start);
             continue;
         }
-        let (next_offset, end_offset) = (subscription.next_offset(), subscription.end_offset());
+
+        let next_offset = subscription.next_offset();
+        let end_offset = subscription.end_offset();
         let restore_id = subscription.restore_id().unwrap_or_default();
         let item = item.map(|records| Records {
             topic: topic.clone(),
@@ -530,6 +557,7 @@ pub(crate) async fn forward_records<T: Copy>(
             topic_id: subscription.topic_id(),
             restore_id,
         });
+
         let failed = item.is_err();
         let last = item.as_ref().is_err_and(is_final);
         if records.send((tag, item)).await.is_err() || last {

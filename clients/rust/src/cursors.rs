@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Position {
     pub offset: u64,
-    /// 0: any topic with its name.
+    /// 0: any topic with the requested name.
     pub topic_id: u32,
     /// `None`: the offset is valid after any restore.
     pub restore_id: Option<u64>,
@@ -24,9 +24,9 @@ impl Position {
 /// The fence of a commit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fence {
-    /// The cursor gets it, and is created if needed.
+    /// The commit sets this fence, and creates the cursor if needed.
     Claimed(u64),
-    /// The cursor has had it. So the commit is refused if the cursor was deleted since.
+    /// The cursor got this fence earlier. So the commit is refused if the cursor was deleted since.
     Owned(u64),
 }
 
@@ -39,8 +39,8 @@ impl Client {
     /// records again. The first commit creates the cursor. `fence` is the fence from [`Client::acquire_cursor`], or 0
     /// if the cursor is never acquired.
     ///
-    /// The offset is taken for one of the present topic. A [consumer](Client::consumer) or a [group](Client::group) also makes sure that
-    /// it is not from a deleted topic with that name, or from before a restore.
+    /// The offset is assumed to belong to the current topic. A [consumer](Client::consumer) or a [group](Client::group) also makes sure
+    /// that the offset is not from a deleted topic with that name, or from before a restore.
     ///
     /// # Errors
     /// [`Error::CursorFenced`] if the cursor has a higher fence; [`Error::OffsetOutOfRange`] beyond the end of the
@@ -104,6 +104,7 @@ impl Client {
             restore_id,
             is_owner,
         };
+
         let call = self.call_ids().lease((topic, partition), name).await;
         let answer = self.call_leader((&request.topic, partition), CallKind::Idempotent, |mut node| {
             let request = v1::CommitCursorRequest { stamp: Some(call.attempt()), ..request.clone() };
@@ -193,6 +194,7 @@ impl Client {
         let topic = topic.to_owned();
         let name = name.to_owned();
         let request = v1::FetchCursorRequest { topic, partition, name, consistency, session_offset };
+
         let answer = self.ask_replica((&request.topic, partition), options, |mut node| {
             let request = request.clone();
             async move { Ok(node.fetch_cursor(request).await?.into_inner()) }
@@ -223,6 +225,7 @@ impl Client {
         let topic = topic.to_owned();
         let after = String::new();
         let mut request = v1::ListCursorsRequest { topic, partition, consistency, session_offset, after };
+
         let mut found: BTreeMap<String, Cursor> = BTreeMap::new();
         loop {
             let answer = self.ask_replica((&request.topic, partition), options, |mut node| {
@@ -230,6 +233,7 @@ impl Client {
                 async move { Ok(node.list_cursors(request).await?.into_inner()) }
             });
             let v1::ListCursorsResponse { cursors, more } = answer.await?;
+
             found.extend(cursors.iter().map(|cursor| (cursor.name.clone(), cursor.into())));
             match found.last_key_value() {
                 Some((last, _)) if more => request.after.clone_from(last),

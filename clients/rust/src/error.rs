@@ -237,12 +237,14 @@ impl Error {
         let Some(info) = details.error_info().filter(|info| info.domain == DOMAIN) else {
             return Self::without_details(status, address);
         };
+
         let retry_after = details.retry_info().and_then(|info| info.retry_delay);
         // Services use problem names in lowercase; the log API uses reasons in uppercase.
         if info.reason.starts_with(|first: char| first.is_ascii_lowercase()) {
             let named = info.metadata.iter().map(|(name, value)| (name.clone(), value.clone())).collect();
             return Self::from_problem(&info.reason, message, named, retry_after);
         }
+
         let data = |name: &str| info.metadata.get(name).filter(|value| !value.is_empty());
         let leader = data("leader").and_then(|id| id.parse().ok());
         let addresses = data("replicas_grpc").map(|list| list.split(',').map(str::to_owned).collect());
@@ -257,6 +259,7 @@ impl Error {
             found,
             partition: data("partition").and_then(|number| number.parse().ok()).unwrap_or_default(),
         };
+
         Self::from_reason(&info.reason, message, hint, retry_after)
     }
 
@@ -323,6 +326,7 @@ impl Error {
             // Encrypted connections name the address themselves.
             return Error::Unreachable(if why.starts_with(address) { why } else { format!("{address}: {why}") });
         }
+
         let message = status.message();
         match status.code() {
             Code::OutOfRange | Code::ResourceExhausted if message.contains("message length too large") => {

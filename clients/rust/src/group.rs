@@ -58,7 +58,7 @@ impl Client {
 }
 
 impl GroupBuilder {
-    /// Adds a topic. The members of a group may have different ones.
+    /// Adds a topic. The members of a group may read different topics.
     pub fn topic(mut self, topic: &str) -> Self {
         self.topics.push(topic.into());
         self
@@ -95,6 +95,7 @@ impl GroupBuilder {
         if self.topics.is_empty() {
             return Err(Error::Invalid("a member of a group needs at least one topic".into()));
         }
+
         let (deliveries, incoming) = mpsc::channel(1);
         let (membership, task) = Membership::join(self, deliveries).await?;
         Ok(GroupConsumer { membership, incoming, rest: None, has_ended: false, task })
@@ -104,16 +105,23 @@ impl GroupBuilder {
 /// A member of a consumer group. It reads its share of the partitions, each in order. Created by [`Client::group`].
 ///
 /// Each record is processed at least once. When members join or [close](GroupConsumer::close), none is repeated. When one dies,
-/// those since its last commit are. Dropping it leaves the group without a commit.
+/// the records since its last commit are repeated. Dropping a member leaves the group without a commit.
 #[derive(Debug)]
 pub struct GroupConsumer {
     membership: Arc<Membership>,
     incoming: mpsc::Receiver<Delivery>,
-    /// Records that were received but not returned yet, with the id of their reader.
-    rest: Option<(u64, Records)>,
+    rest: Option<PendingRecords>,
     has_ended: bool,
     /// Leaves the group when `incoming` is closed.
     task: JoinHandle<()>,
+}
+
+/// Records that were received, but not returned to the caller yet.
+#[derive(Debug)]
+struct PendingRecords {
+    /// Id of the reader task that they come from.
+    reader: u64,
+    records: Records,
 }
 
 /// A partition that a [`GroupConsumer`] reads.
@@ -144,18 +152,20 @@ impl GroupConsumer {
         if self.has_ended {
             return None;
         }
+
         loop {
             let received = tokio::select! {
                 biased;
                 error = self.membership.failure() => Err(error),
                 delivery = self.incoming.recv(), if self.rest.is_none() => match delivery? {
-                    (reader, Ok(records)) => Ok(Some((reader, records))),
+                    (reader, Ok(records)) => Ok(Some(PendingRecords { reader, records })),
                     (_, Err(error)) => Err(error),
                 },
                 () = self.membership.confirmed(), if self.rest.is_some() => Ok(None),
             };
+
             match received {
-                Ok(Some(records)) => self.rest = Some(records),
+                Ok(Some(pending)) => self.rest = Some(pending),
                 Ok(None) => {
                     if let Some(records) = self.take_records(max.max(1)) {
                         return Some(Ok(records));
@@ -176,14 +186,15 @@ impl GroupConsumer {
         }
     }
 
-    /// `None`: their partition was revoked meanwhile.
+    /// Takes up to `max` of the pending records. Returns `None` if their partition was revoked meanwhile.
     fn take_records(&mut self, max: usize) -> Option<Records> {
-        let (reader, mut first) = self.rest.take()?;
+        let PendingRecords { reader, records: mut first } = self.rest.take()?;
         let records = first.records.split_off(max.min(first.records.len()));
         let rest = Records { topic: first.topic.clone(), records, missed: 0, ..first };
         first.next_offset = first.next_offset.strict_sub(rest.records.len() as u64);
+
         self.membership.begin_records(reader, Position::after(&first)).then(|| {
-            self.rest = (!rest.records.is_empty()).then_some((reader, rest));
+            self.rest = (!rest.records.is_empty()).then_some(PendingRecords { reader, records: rest });
             first
         })
     }

@@ -44,6 +44,21 @@ struct LeaderSearch {
     asked: BTreeSet<String>,
 }
 
+/// What the next round of a search asks for.
+struct SearchRound {
+    /// The partitions with waiting callers.
+    partitions: BTreeSet<u32>,
+    /// Time since the latest caller started to wait.
+    elapsed: Duration,
+}
+
+/// The answer of one node to a metadata request.
+struct NodeMetadata {
+    /// Id of the node that has answered.
+    node: u64,
+    topology: Topology,
+}
+
 impl LeaderSearches {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, LeaderSearch>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -68,6 +83,7 @@ impl WaitingCaller {
             let asked = BTreeSet::new();
             LeaderSearch { waiting: BTreeMap::new(), since: Instant::now(), errors, asked }
         });
+
         search.since = Instant::now();
         if search.waiting.is_empty() {
             // These answers belong to callers that are gone, and may be old.
@@ -76,6 +92,7 @@ impl WaitingCaller {
         }
         *search.waiting.entry(partition).or_default() += 1;
         drop(searches);
+
         if started {
             tokio::spawn(search_for(client.clone(), topic.to_owned()));
         }
@@ -91,6 +108,7 @@ impl WaitingCaller {
         if let Some(denied) = search.errors.values().find(|error| error.is_denied()) {
             return Some(denied.clone());
         }
+
         let asked = endpoints.iter().all(|endpoint| search.asked.contains(endpoint));
         let mut unknown = None;
         for endpoint in &endpoints {
@@ -132,11 +150,13 @@ impl Client {
         if let Some(leader) = self.routes().leader(topic, partition, lost) {
             return Ok(leader);
         }
+
         let waiting = WaitingCaller::register(self, topic, partition);
         loop {
             let changed = self.routes().changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
+
             if let Some(leader) = self.routes().leader(topic, partition, lost) {
                 return Ok(leader);
             }
@@ -189,6 +209,7 @@ impl Client {
         let searches = self.searches().lock();
         let errors = searches.get(topic).map(|search| search.errors.clone()).unwrap_or_default();
         drop(searches);
+
         let endpoints = self.routes().endpoints();
         let texts: Vec<String> = endpoints.iter().filter_map(|e| Some(errors.get(e)?.to_string())).collect();
         let reached = endpoints.iter().any(|endpoint| !matches!(errors.get(endpoint), Some(Error::Unreachable(_))));
@@ -207,13 +228,15 @@ impl Client {
         time_limit: Duration,
     ) -> Result<Topology, Error> {
         let answer = self.ask_metadata(self.pool().channel(address)?, address, topic, time_limit).await;
-        answer.map(|(_, topology)| topology)
+        answer.map(|answer| answer.topology)
     }
 
-    /// Learns of the present nodes, and finds out how to reach them. If the node at a configured address does not answer at its own,
-    /// this is a forwarded port or a load balancer, and all calls go through it.
+    /// Learns the current nodes, and finds out how to reach them. If the node behind `address` does not answer at the address that it
+    /// announces, then `address` is a forwarded port or a load balancer, and all calls go through `address`.
     pub(crate) async fn discover_at(&self, address: &str, time_limit: Duration) -> Result<Topology, Error> {
-        let (node, topology) = self.ask_metadata(self.pool().direct(address)?, address, "", time_limit).await?;
+        let NodeMetadata { node, topology } =
+            self.ask_metadata(self.pool().direct(address)?, address, "", time_limit).await?;
+
         let is_hidden = match topology.address(node).filter(|own| *own != address) {
             Some(own) => {
                 let mut direct = pool::log(self.pool().direct(own)?);
@@ -222,18 +245,19 @@ impl Client {
             }
             None => false,
         };
+
         *self.pool().gateway() = is_hidden.then(|| address.to_owned());
         Ok(topology)
     }
 
-    /// Returns the id of the node that has answered, too.
+    /// Sends a metadata request over `channel`, and stores the answer in the routes.
     async fn ask_metadata(
         &self,
         channel: Channel,
         address: &str,
         topic: &str,
         time_limit: Duration,
-    ) -> Result<(u64, Topology), Error> {
+    ) -> Result<NodeMetadata, Error> {
         let mut node = pool::log(channel);
         let request = v1::MetadataRequest { topic: topic.to_owned() };
         let answer = match timeout(time_limit, node.metadata(request)).await {
@@ -241,13 +265,14 @@ impl Client {
             Ok(Err(status)) => return Err(Error::from_status(&status, address)),
             Err(_) => return Err(Error::Timeout(format!("{address} did not answer within {time_limit:.1?}"))),
         };
+
         let topology = Topology {
             nodes: answer.nodes.into_iter().map(|n| NodeEndpoint { id: n.id, grpc: n.grpc }).collect(),
             partitions: answer.partitions.into_iter().map(route).collect(),
         };
         self.routes().batch_bytes.store(answer.batch_bytes, Ordering::Relaxed);
         self.routes().learn(topic, &topology, address);
-        Ok((answer.node, topology))
+        Ok(NodeMetadata { node: answer.node, topology })
     }
 }
 
@@ -255,18 +280,21 @@ impl Client {
 async fn search_for(client: Client, topic: String) {
     let mut asking: JoinSet<(String, Result<(), Error>)> = JoinSet::new();
     let mut under_way: BTreeSet<String> = BTreeSet::new();
+
     loop {
-        let Some((waiting, asked_for)) = wanted_partitions(&client, &topic) else { return };
-        for address in candidates(&client, &topic, &waiting, asked_for) {
+        let Some(SearchRound { partitions, elapsed }) = next_round(&client, &topic) else { return };
+        for address in candidates(&client, &topic, &partitions, elapsed) {
             if under_way.insert(address.clone()) {
-                let (client, topic) = (client.clone(), topic.clone());
+                let client = client.clone();
+                let topic = topic.clone();
                 asking.spawn(async move {
                     let answer = client.ask_topology(&address, &topic, ANSWER_TIMEOUT).await;
                     (address, answer.map(drop))
                 });
             }
         }
-        let round = sleep(between_rounds(asked_for));
+
+        let round = sleep(between_rounds(elapsed));
         tokio::pin!(round);
         loop {
             tokio::select! {
@@ -280,16 +308,15 @@ async fn search_for(client: Client, topic: String) {
     }
 }
 
-/// Returns the partitions with waiting callers, and the time since the latest caller started to wait. Removes the
-/// search and returns `None` if no caller waits.
-fn wanted_partitions(client: &Client, topic: &str) -> Option<(BTreeSet<u32>, Duration)> {
+/// Removes the search and returns `None` if no caller waits.
+fn next_round(client: &Client, topic: &str) -> Option<SearchRound> {
     let mut searches = client.searches().lock();
     let search = searches.get(topic)?;
     if search.waiting.is_empty() {
         searches.remove(topic);
         return None;
     }
-    Some((search.waiting.keys().copied().collect(), search.since.elapsed()))
+    Some(SearchRound { partitions: search.waiting.keys().copied().collect(), elapsed: search.since.elapsed() })
 }
 
 /// Returns the addresses to ask: the known replicas, or all nodes if none is known. If the search takes long, also all
@@ -315,5 +342,6 @@ fn record_answer(client: &Client, topic: &str, address: String, answer: Result<(
         };
     }
     drop(searches);
+
     client.routes().changed.notify_waiters();
 }

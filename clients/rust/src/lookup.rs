@@ -23,6 +23,7 @@ impl Client {
             consistency,
             session_offset,
         };
+
         let answer = self
             .ask_replica((topic, partition), options, |mut node| {
                 let request = request.clone();
@@ -56,12 +57,14 @@ impl Client {
             consistency,
             session_offset,
         };
+
         let answer = self
             .ask_replica((topic, partition), options, |mut node| {
                 let request = request.clone();
                 async move { Ok(node.read_key(request).await?.into_inner()) }
             })
             .await?;
+
         Ok(KeyPage {
             records: answer.records.into_iter().map(Into::into).collect(),
             next: answer.next_offset,

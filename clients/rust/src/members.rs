@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 pub struct ServiceView {
     /// Name of the service.
     pub name: String,
-    /// Number of nodes that it needs. 0: unknown, because it has not started and none of its nodes answers.
+    /// Number of nodes that the service needs. 0: unknown, because it has not started and none of its nodes answers.
     pub replication: u32,
     /// Ids of the nodes that run it and answer.
     pub running: Vec<u64>,
@@ -25,10 +25,12 @@ pub(crate) fn merge_services(
     let announced = nodes.values().flat_map(|node| &node.services).map(|name| (name, 0));
     let waiting = answers.iter().flat_map(|answer| &answer.waiting_services);
     let started = topics.values().filter(|topic| topic.service.as_ref() == Some(&topic.name));
+
     let mut needed: BTreeMap<&String, u32> = announced.collect();
     needed.extend(waiting.map(|service| (&service.name, service.replication)));
     needed.extend(started.map(|topic| (&topic.name, topic.replication)));
-    let view = |(name, replication): (&String, u32)| {
+
+    let services = needed.into_iter().map(|(name, replication)| {
         let running = nodes.values().filter(|node| node.pid.is_some() && node.services.contains(name));
         ServiceView {
             name: name.clone(),
@@ -36,8 +38,8 @@ pub(crate) fn merge_services(
             running: running.map(|node| node.id).collect(),
             has_started: topics.contains_key(name),
         }
-    };
-    needed.into_iter().map(view).collect()
+    });
+    services.collect()
 }
 
 /// A partition whose replicas are being moved, as its leader sees it.
@@ -55,9 +57,9 @@ pub struct MoveView {
     pub copied: u64,
     /// Number of entries of the partition.
     pub entries: u64,
-    /// How long the leader has been moving it.
+    /// How long the leader has been moving the replicas.
     pub since: Duration,
-    /// Why nothing moves. `None`: it moves.
+    /// Why the move is stalled. `None`: it makes progress.
     pub waits_for: Option<String>,
 }
 

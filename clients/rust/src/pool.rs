@@ -22,7 +22,7 @@ pub(crate) const MAX_ANSWER: usize = 32 << 20;
 /// HTTP/2 flow-control window of a stream, in bytes: large enough that a reader on a fast link does not wait for window
 /// updates.
 const STREAM_WINDOW: u32 = 4 << 20;
-/// That of a connection: the maximum of HTTP/2, so that only the windows of streams matter. Subscriptions that are not
+/// Flow-control window of a connection: the maximum of HTTP/2, so that only the windows of streams matter. Subscriptions that are not
 /// read would use up a smaller one, and block all other calls.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// Maximum HTTP/2 frame in bytes. A subscription response takes two of them; with the default size it takes 32.
@@ -135,6 +135,7 @@ impl Pool {
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
+
         let endpoint = self.endpoint(address)?;
         let connection = match &self.sign_in {
             Some(sign_in) => endpoint.connect_with_connector_lazy(sign_in.connector.clone()),
@@ -142,6 +143,7 @@ impl Pool {
         };
         let authorization = self.sign_in.as_ref().map(|sign_in| sign_in.authorization.clone());
         let channel = Channel { connection, authorization, forward_to: None };
+
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }
@@ -151,15 +153,17 @@ impl Pool {
         let uri = if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
         let endpoint = Endpoint::from_shared(uri)
             .map_err(|error| Error::Invalid(format!("invalid address {address:?}: expected host:port ({error})")))?;
+
         let endpoint = match &self.user_agent {
             Some(name) => endpoint.user_agent(name.clone()).map_err(|error| Error::Invalid(error.to_string()))?,
             None => endpoint,
         };
         let endpoint = match &self.sign_in {
-            // The connector has this timeout. Its errors say that nothing was sent, those of the endpoint do not.
+            // The connector applies the timeout itself. Its error shows that nothing was sent; the endpoint's error would not.
             Some(_) => endpoint,
             None => endpoint.connect_timeout(self.connect_timeout),
         };
+
         Ok(endpoint
             .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW)

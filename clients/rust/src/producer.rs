@@ -204,6 +204,7 @@ impl ProducerBuilder {
             closed: false,
             stopped: HashSet::new(),
         });
+
         Producer { inner: Arc::new(Inner { id: rand::random(), state, free_bytes, options: self }) }
     }
 }
@@ -239,7 +240,7 @@ struct State {
     sticky: Sticky,
     round_robin: u32,
     closed: bool,
-    /// Partitions that get no more records, because one was refused before it was queued.
+    /// Partitions that get no more records, because a record was refused before it was queued.
     stopped: HashSet<u32>,
 }
 
@@ -343,6 +344,7 @@ impl Producer {
         let Some(first) = records.first() else {
             return Err(Error::Invalid("an append needs at least one record".into()));
         };
+
         let size = records.iter().map(encoded_size).sum();
         let partition = self.partition_for(first, size).await?;
         if self.inner.options.partition.is_none() {
@@ -429,6 +431,7 @@ impl Producer {
         if let Some(partition) = partition {
             return Ok(*partition);
         }
+
         let partitions = client.partitions(topic).await?;
         Ok(match (&record.key, keyless) {
             (Some(key), _) => partition_for_key(key, partitions),
@@ -451,9 +454,11 @@ impl Producer {
 
     async fn enqueue(&self, partition: u32, records: Vec<NewRecord>, size: usize) -> Result<Delivery, Error> {
         self.check_size(size).map_err(|why| self.refuse(partition, Error::BatchTooLarge(why)))?;
+
         let Inner { options, free_bytes, .. } = &*self.inner;
         let share = u32::try_from(size.min(options.in_flight_bytes)).unwrap_or(u32::MAX);
         let room = Arc::clone(free_bytes).acquire_many_owned(share).await.map_err(|_| closed())?;
+
         let (reply, answer) = oneshot::channel();
         let deadline = Instant::now() + options.client.timeout();
         let job = Job { records, size, deadline, reply: Reply::Delivery { reply, _room: room } };
@@ -470,12 +475,14 @@ impl Producer {
         if state.stopped.contains(&partition) {
             return Err(Error::PrecedingFailed("not appended: an earlier record failed".into()));
         }
-        let begin = || {
-            let (jobs, incoming) = mpsc::unbounded_channel();
-            tokio::spawn(sender::PartitionSender::new(&self.inner.options, self.inner.id, partition, incoming).run());
-            jobs
-        };
-        Ok(state.senders.entry(partition).or_insert_with(begin).clone())
+
+        Ok(state.senders.entry(partition).or_insert_with(|| self.spawn_sender(partition)).clone())
+    }
+
+    fn spawn_sender(&self, partition: u32) -> mpsc::UnboundedSender<Job> {
+        let (jobs, incoming) = mpsc::unbounded_channel();
+        tokio::spawn(sender::PartitionSender::new(&self.inner.options, self.inner.id, partition, incoming).run());
+        jobs
     }
 }
 

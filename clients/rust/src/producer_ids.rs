@@ -14,7 +14,7 @@ use std::{
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Changes of cursors that a client has in progress, at most. Further ones wait. Each needs a producer id.
+/// Maximum number of cursor changes that a client has in progress. Further changes wait. Each needs a producer id.
 const MAX_CURSOR_CALLS: usize = 1024;
 
 /// Free producer ids, by topic and partition.
@@ -77,15 +77,20 @@ impl LeasedProducer {
 
 /// The identities of changes of cursors. Each call is a new epoch of a producer that no other call uses meanwhile.
 ///
-/// A call without an answer may still arrive. So its producer is kept for the next change of that cursor, whose epoch ends it.
+/// A call without an answer may still arrive. So the next change of that cursor uses the same producer, and its later epoch fences
+/// the old call.
 #[derive(Debug)]
 pub(crate) struct CallIds {
     free: Semaphore,
     stamps: Mutex<NextStamps>,
 }
 
-/// A topic, a partition and the name of a cursor.
-type CursorKey = (String, u32, String);
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
+struct CursorKey {
+    topic: String,
+    partition: u32,
+    name: String,
+}
 
 /// The stamps for the next calls.
 #[derive(Debug, Default)]
@@ -114,13 +119,17 @@ pub(crate) struct LeasedCall<'a> {
 impl CallIds {
     pub(crate) async fn lease(&self, (topic, partition): (&str, u32), name: &str) -> LeasedCall<'_> {
         let permit = self.free.acquire().await.expect("the semaphore is never closed");
-        let cursor = (topic.to_owned(), partition, name.to_owned());
+        let cursor = CursorKey { topic: topic.to_owned(), partition, name: name.to_owned() };
 
         let mut stamps = self.stamps.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || v1::CallStamp { producer: rand::random::<[u8; 16]>().to_vec().into(), ..v1::CallStamp::default() };
-        let stamp = stamps.after_unanswered.remove(&cursor).or_else(|| stamps.idle.pop()).unwrap_or_else(new);
+        let stamp = stamps.after_unanswered.remove(&cursor).or_else(|| stamps.idle.pop()).unwrap_or_else(new_stamp);
         LeasedCall { ids: self, cursor, stamp, is_sent: AtomicBool::new(false), is_settled: false, _permit: permit }
     }
+}
+
+/// Returns the first stamp of a new producer.
+fn new_stamp() -> v1::CallStamp {
+    v1::CallStamp { producer: rand::random::<[u8; 16]>().to_vec().into(), ..v1::CallStamp::default() }
 }
 
 impl LeasedCall<'_> {

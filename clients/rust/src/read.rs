@@ -33,7 +33,7 @@ pub struct RecordPage {
     pub end_offset: u64,
     /// Identifies the last restore of the cluster from a backup; 0 if there was none. Store it with the offset.
     pub restore_id: u64,
-    /// Tells the topic from earlier and later ones with its name. Store it with the offset.
+    /// Distinguishes the topic from earlier and later ones with the same name. Store it with the offset.
     pub topic_id: u32,
 }
 
@@ -81,12 +81,14 @@ impl Client {
             restore_id: options.restore_id,
             topic_id: options.topic_id.unwrap_or_default(),
         };
+
         let answer = self
             .ask_replica((topic, partition), options, |mut node| {
                 let request = request.clone();
                 async move { Ok(node.read(request).await?.into_inner()) }
             })
             .await?;
+
         Ok(RecordPage {
             records: answer.records.into_iter().map(Into::into).collect(),
             start_offset: answer.start_offset,
@@ -111,6 +113,7 @@ impl Client {
     pub async fn offsets(&self, topic: &str, partition: u32, options: &ReadOptions) -> Result<Offsets, Error> {
         let (consistency, session_offset) = options.consistency.to_wire();
         let request = v1::OffsetsRequest { topic: topic.to_owned(), partition, consistency, session_offset };
+
         let answer = self
             .ask_replica((topic, partition), options, |mut node| {
                 let request = request.clone();

@@ -112,6 +112,7 @@ impl Route {
         if !newer {
             return;
         }
+
         let same = self.leader.as_ref() == Some(&report);
         self.confirmed = if from_leader { Some(now) } else { self.confirmed.filter(|_| same) };
         self.leader = Some(report);
@@ -121,6 +122,7 @@ impl Route {
     fn leader_after(&self, lost: Option<&LostLeader>) -> Option<&Leader> {
         let leader = self.leader.as_ref()?;
         let Some(lost) = lost else { return Some(leader) };
+
         let later = leader.term > lost.leader.term;
         let other = leader.term == lost.leader.term && leader.address != lost.leader.address;
         let alive = self.confirmed.is_some_and(|confirmed| confirmed > lost.since);
@@ -208,6 +210,7 @@ impl Routes {
     pub(crate) fn learn(&self, topic: &str, topology: &Topology, by: &str) {
         let now = Instant::now();
         let mut table = self.lock();
+
         // A node that has just started may not know all addresses yet.
         if !topology.nodes.is_empty() && topology.nodes.iter().all(|node| !node.grpc.is_empty()) {
             table.endpoints.clear();
@@ -217,6 +220,7 @@ impl Routes {
                 table.endpoints.push(node.grpc.clone());
             }
         }
+
         if let Some(count) = u32::try_from(topology.partitions.len()).ok().filter(|count| *count > 0) {
             table.partitions.insert(topic.to_owned(), count);
         }
@@ -228,6 +232,7 @@ impl Routes {
                 route.apply_report(Leader { address: address.to_owned(), term: reported.term }, address == by, now);
             }
         }
+
         drop(table);
         self.changed.notify_waiters();
     }

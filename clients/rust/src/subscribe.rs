@@ -35,7 +35,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct Subscription {
     client: Client,
     topic: String,
-    /// Tells the topic from a later one with the same name. 0 before the first response.
+    /// Distinguishes the topic from a later one with the same name. 0 before the first response.
     topic_id: u32,
     /// The restore that `next` belongs to. `None`: unknown.
     restore_id: Option<u64>,
@@ -210,7 +210,8 @@ impl Subscription {
     /// ```
     pub fn skip_to(&mut self, offset: u64) {
         if offset > self.next {
-            (self.next, self.stream) = (offset, None);
+            self.next = offset;
+            self.stream = None;
         }
     }
 
@@ -232,11 +233,14 @@ impl Subscription {
     /// ```
     pub async fn next(&mut self) -> Result<Vec<Record>, Error> {
         let mut deadline = Instant::now() + self.client.timeout();
-        let (client, topic, only) = (self.client.clone(), self.topic.clone(), self.only.clone());
+        let client = self.client.clone();
+        let topic = self.topic.clone();
+        let only = self.only.clone();
         let mut selector = NodeSelector::new(&client, (&topic, self.partition), only.as_deref());
         if self.opening {
             selector.skip_leader();
         }
+
         loop {
             let address = match (&self.stream, &self.ahead) {
                 (Some(stream), _) => stream.address.clone(),
@@ -256,7 +260,8 @@ impl Subscription {
                 }
                 Err(error) => error,
             };
-            // The timeout limits attempts to connect. An open stream is not one, however long it was idle.
+
+            // The timeout limits the attempts to connect. The time on an open stream does not count, however long it was idle.
             if self.stream.take().is_some() {
                 deadline = Instant::now() + client.timeout();
             }
@@ -264,6 +269,7 @@ impl Subscription {
                 continue;
             }
             self.ahead = None;
+
             let behind = self.received_any && matches!(error, Error::OffsetOutOfRange(_));
             let error = if behind { Error::Unavailable(error.to_string()) } else { error };
             match selector.failed(&error, &address) {
@@ -305,6 +311,7 @@ impl Subscription {
             self.ahead = None;
             self.mark_alive();
         }
+
         let stream = self.stream.as_mut().expect("it was opened above");
         let answer = loop {
             tokio::select! {
@@ -333,14 +340,17 @@ impl Subscription {
                 }
             }
         };
+
         self.mark_alive();
         let answer = answer.ok_or_else(|| Error::Lost(format!("{address} ended the stream")))?;
+
         if answer.used_bytes > 0 {
             let stream = self.stream.as_ref().expect("it was opened above");
             // If the stream is closed, the next read reports it.
             let message = Some(Message::CreditBytes(answer.used_bytes));
             let _ = stream.requests.send(v1::SubscribeRequest { message });
         }
+
         self.accept(answer, address).inspect_err(|_| self.stream = None)
     }
 
@@ -366,6 +376,7 @@ impl Subscription {
         };
         let message = Some(Message::Start(start));
         requests.send(v1::SubscribeRequest { message }).expect("the receiver is still open");
+
         let mut node = self.client.pool().log(address)?;
         let answers = timeout(OPEN_TIMEOUT, node.subscribe(UnboundedReceiverStream::new(outgoing)))
             .await
@@ -385,11 +396,13 @@ impl Subscription {
                 |error| Error::Protocol(format!("{address} sent an invalid batch at offset {offset}: {error}"));
             decode(batch, self.next, &mut records).map_err(damaged)?;
         }
+
         let gap = (self.next..).zip(&records).find(|(expected, record)| record.offset != *expected);
         if let Some((expected, record)) = gap {
             let got = record.offset;
             return Err(Error::Protocol(format!("{address} sent offset {got}, expected {expected}")));
         }
+
         self.next += records.len() as u64;
         self.end = answer.end_offset.max(self.next);
         self.topic_id = answer.topic_id;
@@ -417,11 +430,13 @@ async fn find_replica_ahead(
             ReadOptions { consistency: Consistency::Stale, node: Some(other.clone()), ..ReadOptions::default() };
         Some((other.clone(), timeout(PROBE_TIMEOUT, client.offsets(&topic, partition, &options)).await.ok()?.ok()?))
     };
+
     let Some((other, offsets)) = probe.await else {
         // The replicas are unknown, or may have moved. The next probe uses the result.
         drop(timeout(PROBE_TIMEOUT, client.topology(&topic)).await);
         return None;
     };
+
     if offsets.end <= next {
         return None;
     }
@@ -434,6 +449,7 @@ fn decode(batch: v1::EncodedBatch, from: u64, into: &mut Vec<Record>) -> Result<
     let v1::EncodedBatch { base_offset, bytes, crc } = batch;
     let batch = Batch::verify(bytes, crc)?;
     let time = Timestamp(batch.header().time);
+
     let records = batch.records();
     into.reserve(records.size_hint().0);
     for (offset, record) in (base_offset..).zip(records) {

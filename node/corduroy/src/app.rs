@@ -35,7 +35,7 @@ type Step = Box<dyn Fn(Builder, &mut SettingsReader) -> Builder>;
 
 /// A replicated program. Each of its processes is a node of a cluster, or a command for one.
 ///
-/// Without a line of its own it has the commands that start, operate and inspect a cluster, the console, event streams,
+/// Every program has the commands that start, operate and inspect a cluster, the console, event streams,
 /// metrics and an OpenAPI document. The methods add to that, and can be called in any order. [`App::main`] runs it.
 pub struct App {
     pub(crate) name: &'static str,
@@ -57,7 +57,7 @@ impl fmt::Debug for App {
     }
 }
 
-/// With default settings, as a simulation runs it.
+/// Builds a node with default settings, as simulations do.
 impl From<App> for Builder {
     fn from(app: App) -> Self {
         app.with_default_settings()
@@ -65,17 +65,17 @@ impl From<App> for Builder {
 }
 
 impl App {
-    /// Creates a program without services. `name` is that of its binary: help and hints use it.
+    /// Creates a program without services. `name` is the name of its binary, which help texts and hints use.
     pub fn new(name: &'static str) -> Self {
         App { name, version: env!("CARGO_PKG_VERSION"), about: None, commands: commands::builtin(), steps: Vec::new() }
     }
 
-    /// Sets its version, such as `env!("CARGO_PKG_VERSION")`. Default: that of Corduroy.
+    /// Sets the version of the program, such as `env!("CARGO_PKG_VERSION")`. Default: the version of Corduroy.
     pub fn version(self, version: &'static str) -> Self {
         App { version, ..self }
     }
 
-    /// Sets the first line of its help.
+    /// Sets the first line of the program's help.
     pub fn about(self, about: &'static str) -> Self {
         App { about: Some(about), ..self }
     }
@@ -224,6 +224,7 @@ impl App {
         let listen = config::Listen { http: any, grpc: any, peer: any, admin: any };
         let builder =
             self.with_default_settings().config(NodeConfig::for_tests(corduroy_log::Config::single(dir), listen));
+
         async {
             let node = builder.start().await?;
             let services = node.services();
@@ -240,14 +241,15 @@ impl App {
     /// # Errors
     /// As [`NodeConfig::load`].
     pub fn load(&self, sources: &ConfigSources) -> Result<LoadedConfig<Builder>, ConfigError> {
-        let of_port = config::keys(|settings| with_kafka_port(Node::builder(), settings));
+        let kafka_keys = config::keys(|settings| with_kafka_port(Node::builder(), settings));
         let own = config::keys(|settings| self.apply_steps(settings));
-        if let Some(key) = own.iter().find(|key| key.starts_with("kafka.") && of_port.contains(key)) {
+        if let Some(key) = own.iter().find(|key| key.starts_with("kafka.") && kafka_keys.contains(key)) {
             let why = format!(
                 "the program reads {key:?}, which collides with a setting of the Kafka port: choose another key"
             );
             return Err(ConfigError::Services(why));
         }
+
         NodeConfig::load_with(sources, |settings| self.builder(settings))
     }
 

@@ -27,13 +27,14 @@ use clap::{
 ///   named.
 /// - Values can be negative numbers, such as `--key -5`.
 pub fn with_common_rules(command: clap::Command) -> clap::Command {
-    let with_rules = |flag: clap::Arg| {
-        let takes_value = flag.get_action().takes_values();
-        let is_empty = flag.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
-        let flag = flag.hide_env(true).allow_negative_numbers(takes_value);
-        if is_empty { flag.env(None::<&'static str>) } else { flag }
-    };
-    command.mut_args(with_rules).mut_subcommands(with_common_rules)
+    command.mut_args(with_flag_rules).mut_subcommands(with_common_rules)
+}
+
+fn with_flag_rules(flag: clap::Arg) -> clap::Arg {
+    let takes_value = flag.get_action().takes_values();
+    let is_empty = flag.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    let flag = flag.hide_env(true).allow_negative_numbers(takes_value);
+    if is_empty { flag.env(None::<&'static str>) } else { flag }
 }
 
 /// Parses the command line of this process. Exits if it is invalid.
@@ -52,6 +53,7 @@ fn name_variable(mut error: clap::Error) -> clap::Error {
     else {
         return error;
     };
+
     // The flag is followed by the name of its value: `--timeout <TIME>`.
     let flag = flag.split(' ').next().unwrap_or_default().trim_start_matches('-');
     let variable = format!("CORDUROY_{}", flag.replace('-', "_").to_uppercase());
@@ -64,7 +66,7 @@ fn name_variable(mut error: clap::Error) -> clap::Error {
 /// Runs an async command on a new multi-threaded runtime.
 ///
 /// # Errors
-/// That of the command, or [`exit::START`] if the runtime cannot start.
+/// The error of the command, or [`exit::START`] if the runtime cannot start.
 pub fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::start(format!("cannot start the runtime: {error}")))?;

@@ -21,7 +21,7 @@ use tokio::{
 
 /// Time after which the ports of a request without a response are checked.
 const CHECK_AFTER: Duration = Duration::from_millis(100);
-/// The same for a request with TLS. To an encrypted port the check is a failed handshake, so it must be rare.
+/// As [`CHECK_AFTER`], for a request with TLS. An encrypted port sees the check as a failed handshake, so it must be rare.
 const TLS_CHECK_AFTER: Duration = Duration::from_secs(2);
 /// Time for the check. A node that hangs does not respond to it.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -98,12 +98,15 @@ impl GrpcArgs {
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         let credentials = self.credentials.load()?;
         let grpc = addresses(&self.grpc, credentials.as_ref(), |known| &known.grpc, 7000);
+
         let mut builder = Client::builder().name(corduroy_runtime::program::name()).timeout(self.timeout.timeout);
         let mut needed = Protocol::Grpc;
         if let Some(credentials) = credentials {
-            (builder, needed) = (builder.credentials(credentials), Protocol::Tls);
+            builder = builder.credentials(credentials);
+            needed = Protocol::Tls;
         }
         let builder = builder.endpoints(grpc.clone());
+
         with_port_check(&grpc, needed, async { Ok(builder.connect().await?) }).await
     }
 }
@@ -134,6 +137,7 @@ impl CredentialsArgs {
             let key = ClusterKey::load(file).map_err(invalid)?;
             return Ok(Some(key.credentials(Addresses::default())));
         }
+
         let file = match &self.credentials {
             Some(file) => Some(file.clone()).filter(|file| file != Path::new("none")),
             None => default_credentials(),
@@ -170,8 +174,8 @@ pub(crate) fn default_credentials() -> Option<PathBuf> {
     default_file(Path::new(""), env::home_dir().as_deref())
 }
 
-/// The same for any directory. An open cluster of `corduroy up` there hides the file in `home`, which is for another
-/// cluster.
+/// The default credentials file for commands in `dir`. An open cluster of `corduroy up` there hides the file in `home`, which is
+/// for another cluster.
 fn default_file(dir: &Path, home: Option<&Path>) -> Option<PathBuf> {
     let up = dir.join(up::DIR);
     let own = up.join("me.cred");
@@ -183,8 +187,7 @@ fn default_file(dir: &Path, home: Option<&Path>) -> Option<PathBuf> {
 }
 
 /// The addresses that were given, or else those of the credentials, or else those of `corduroy up` in this directory, or
-/// else the usual ports of this machine: node N of
-/// `corduroy up` has port `base + N`, and a node with a cluster key has port `base`.
+/// else the usual ports of this machine: node N of `corduroy up` has port `base + N`, and a node with a cluster key has port `base`.
 fn addresses(
     given: &[String],
     credentials: Option<&Credentials>,
@@ -211,7 +214,7 @@ async fn may_use_plaintext(nodes: &[String], credentials: &Credentials) -> bool 
     nodes.iter().all(is_known) && protocols(nodes).await.first().is_some_and(|(_, found)| *found == Protocol::Http)
 }
 
-/// The protocol of a port. Of an encrypted one, only that is known.
+/// The protocol of a port. For an encrypted port, the protocol inside TLS is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
     Http,
@@ -231,6 +234,7 @@ async fn with_port_check<T>(
         sleep(if uses_tls { TLS_CHECK_AFTER } else { CHECK_AFTER }).await;
         wrong_port(addresses, needed).await
     };
+
     tokio::select! {
         outcome = request => match outcome {
             // A node that was reached with TLS has the right port.
@@ -250,6 +254,7 @@ async fn wrong_port(addresses: &[String], needed: Protocol) -> Option<Failure> {
     if responding.iter().any(|(_, protocol)| *protocol == needed) {
         return None;
     }
+
     Some(Failure::usage(match (needed, found) {
         (_, Protocol::Tls) => format!(
             "{address} is encrypted: give --credentials FILE, which `corduroy access new` creates, or --cluster-key FILE"
@@ -279,6 +284,7 @@ async fn protocols(addresses: &[String]) -> Vec<(&String, Protocol)> {
 async fn protocol_of(address: &str) -> Option<Protocol> {
     let mut stream = TcpStream::connect(address).await.ok()?;
     stream.write_all(b"GET /livez HTTP/1.0\r\n\r\n").await.ok()?;
+
     let mut response = [0; 1024];
     let length = stream.read(&mut response).await.ok()?;
     match &response[..length] {

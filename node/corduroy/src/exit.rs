@@ -128,6 +128,7 @@ impl From<Error> for Failure {
             Error::Full { .. } => FULL,
             _ => FAILED,
         };
+
         let advice = match error {
             Error::Full { .. } => {
                 ". Free some space on that disk, or enlarge it. No restart is needed. `corduroy status` shows all disks"

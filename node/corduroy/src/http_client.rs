@@ -85,8 +85,8 @@ pub struct RequestError {
 }
 
 impl RequestError {
-    /// Adds the error of an earlier attempt. An answer, such as "no majority", says more than the failed connection to a
-    /// node that is down.
+    /// Adds the error of an earlier attempt. Prefers the answer of a node, such as "no majority": it names the cause, and a
+    /// failed connection to a node that is down does not.
     fn after(self, earlier: RequestError) -> Self {
         let effect = self.effect.max(earlier.effect);
         let shown = if self.is_answer || !earlier.is_answer { self } else { earlier };
@@ -157,7 +157,7 @@ pub struct HttpRequest<'a> {
     pub path: &'a str,
     /// Idempotency key. Without one, only requests that change nothing can be repeated.
     pub key: Option<&'a str>,
-    /// It is not sent again if it may have taken effect, because its route ignores idempotency keys.
+    /// The request is not sent again if it may have taken effect, because its route ignores idempotency keys.
     pub is_at_most_once: bool,
     /// Other headers, as name and value.
     pub headers: &'a [(&'a str, &'a str)],
@@ -251,6 +251,7 @@ impl HttpClient {
         }
         let request = builder.body(Full::new(request.body.clone().unwrap_or_default()));
         let request = request.map_err(|error| self.error(node, RequestEffect::NotSent, error))?;
+
         let response = self.client.request(request).await.map_err(|error| match error.is_connect() {
             // The connector names the address itself.
             true => RequestError { effect: RequestEffect::NotSent, is_answer: false, why: root_cause(&error) },
@@ -278,6 +279,7 @@ impl HttpClient {
             let body = serde_json::from_slice(&body).unwrap_or_else(text);
             Ok(HttpResponse { status: parts.status.as_u16(), headers: parts.headers, body, retries: 0 })
         };
+
         let late = |_| self.error(node, RequestEffect::Unknown, format!("no answer within {time_limit:.0?}"));
         timeout(time_limit, exchange).await.map_err(late)?
     }
@@ -300,11 +302,13 @@ impl HttpClient {
         let why = format!("a timeout of {time_limit:?} is too short");
         let mut error = RequestError { effect: RequestEffect::NotSent, is_answer: false, why };
         let mut without_route = 0;
+
         for attempt in 0.. {
             let left = time_limit.saturating_sub(began.elapsed());
             if left.is_zero() || (attempt == round && error.effect == RequestEffect::NotSent) {
                 break;
             }
+
             let node = first + attempt as usize;
             let last = match self.send_once(node, request, left.min(time_limit / round)).await {
                 Ok(response) if response.is_for_other_program(request.path) => {
@@ -314,7 +318,7 @@ impl HttpClient {
                     }
                     continue;
                 }
-                // Only an operator can end that.
+                // Only an operator can end the hold, so a retry cannot help.
                 Ok(response) if response.problem() == "cluster-held" => {
                     return Ok(HttpResponse { retries: attempt, ..response });
                 }
@@ -331,6 +335,7 @@ impl HttpClient {
             if request.is_at_most_once && last.effect == RequestEffect::Unknown {
                 return Err(last);
             }
+
             without_route = 0;
             tracing::debug!(path = request.path, error = %last, "retrying the request");
             error = last.after(error);

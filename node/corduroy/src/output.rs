@@ -61,6 +61,7 @@ impl Output {
             let json = serde_json::to_string(value);
             return self.line(&json.map_err(|error| Failure::refused(format!("cannot write JSON: {error}")))?);
         }
+
         let written = serde_json::to_writer(&mut self.out, value).map_err(io::Error::from);
         let written = written.and_then(|()| self.out.write_all(b"\n"));
         self.check_write(written)
@@ -89,6 +90,7 @@ pub(crate) fn confirm(consequence: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
         return Err(Failure::refused(format!("{consequence}. Nothing was changed: confirm with --yes")));
     }
+
     eprint!("{}. Continue? [y/N] ", corduroy_runtime::program::in_hints(consequence));
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).map_err(|error| Failure::refused(format!("cannot read the answer: {error}")))?;

@@ -16,8 +16,9 @@ use corduroy_runtime::{
     streams::{HeaderJson, NewRecordJson},
 };
 use serde::{Serialize, Serializer, ser::SerializeMap};
+use std::fmt;
 
-/// Writes one record: as JSON, or as text with tabs between its fields. `decoder` is that of its topic.
+/// Writes one record: as JSON, or as text with tabs between its fields. `decoder` is the decoder of its topic.
 pub(super) fn write(
     out: &mut Output,
     format: Format,
@@ -71,6 +72,7 @@ impl Serialize for RecordJson<'_> {
         if let Some(time) = self.record.event_time_ms {
             map.serialize_entry("eventTimeMs", &time)?;
         }
+
         match &self.record.key {
             None => map.serialize_entry("key", &())?,
             Some(key) => bytes(&mut map, "key", "keyBase64", key)?,
@@ -96,17 +98,47 @@ fn bytes<M: SerializeMap>(map: &mut M, text: &'static str, base64: &'static str,
     }
 }
 
-/// Parses a record from a line of JSON. Returns its partition, too, and ignores its offset and time.
-pub(super) fn parse(line: &[u8]) -> Result<(NewRecord, Option<u32>), String> {
-    // serde would take its elements for the fields.
-    if line.trim_ascii_start().starts_with(b"[") {
-        return Err("expected an object, found an array".into());
+/// A record to append.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct InputRecord {
+    pub(super) record: NewRecord,
+    /// The partition that the input names for it.
+    pub(super) partition: Option<u32>,
+}
+
+/// Why a line is not a record in JSON.
+#[derive(Debug)]
+pub(super) enum InvalidRecord {
+    Array,
+    Json(serde_json::Error),
+    /// The fields contradict each other, or one is missing or badly encoded.
+    Fields(<NewRecord as TryFrom<NewRecordJson>>::Error),
+}
+
+impl fmt::Display for InvalidRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Array => f.write_str("expected an object, found an array"),
+            // The line number in this error is always 1.
+            Self::Json(error) => f.write_str(&error.to_string().replace(" at line 1 column ", " at column ")),
+            Self::Fields(error) => write!(f, "{error}"),
+        }
     }
-    // The line number in this error is always 1.
-    let invalid = |error: serde_json::Error| error.to_string().replace(" at line 1 column ", " at column ");
-    let line: NewRecordJson = serde_json::from_slice(line).map_err(invalid)?;
-    let partition = line.partition;
-    Ok((line.try_into()?, partition))
+}
+
+impl std::error::Error for InvalidRecord {}
+
+/// Parses a record from a line of JSON. Ignores its offset and time.
+pub(super) fn parse(line: &[u8]) -> Result<InputRecord, InvalidRecord> {
+    // serde would take the elements of an array for the fields.
+    if line.trim_ascii_start().starts_with(b"[") {
+        return Err(InvalidRecord::Array);
+    }
+
+    let json: NewRecordJson = serde_json::from_slice(line).map_err(InvalidRecord::Json)?;
+    let partition = json.partition;
+    let record = NewRecord::try_from(json).map_err(InvalidRecord::Fields)?;
+    Ok(InputRecord { record, partition })
 }
 
 /// Formats a time as RFC 3339 in UTC, with microseconds: `2026-01-02T03:04:05.000006Z`.
@@ -172,10 +204,11 @@ mod tests {
         let headers = vec![Header { null_value: true, ..Header::new("kind", "") }];
         let null = NewRecord { headers, event_time_ms: Some(i64::MIN), ..NewRecord::null() }.at(0, Timestamp(0));
         for record in [null, record(), binary_record(), Record { key: Some(Bytes::new()), ..record() }] {
-            let parsed = parse(json(&record).as_bytes());
-            assert_eq!(parsed, Ok((record.into(), Some(2))));
+            let parsed = parse(json(&record).as_bytes()).expect("valid");
+            assert_eq!(parsed, InputRecord { record: record.into(), partition: Some(2) });
         }
-        assert_eq!(parse(br#"{"value":"placed","headers":null}"#), Ok((NewRecord::new("placed"), None)));
+        let parsed = parse(br#"{"value":"placed","headers":null}"#).expect("valid");
+        assert_eq!(parsed, InputRecord { record: NewRecord::new("placed"), partition: None });
     }
 
     #[test]
@@ -191,7 +224,7 @@ mod tests {
             (r#"{"valueBase64":"?"}"#, "invalid `valueBase64`: "),
             (r#"{"value":"a","headers":[{"name":"kind"}]}"#, r#"header "kind" has no value"#),
         ] {
-            let error = parse(line.as_bytes()).expect_err("invalid");
+            let error = parse(line.as_bytes()).expect_err("invalid").to_string();
             assert!(error.starts_with(reason), "{line}: {error}");
         }
     }

@@ -87,19 +87,30 @@ pub struct Request {
     path: String,
     query: String,
     body: Option<Value>,
-    /// Name of an error, and advice for it.
-    hint: Option<(&'static str, &'static str)>,
+    hint: Option<Hint>,
     /// Empty: all fields, in alphabetical order.
     columns: &'static [&'static str],
-    /// The path of what it destroys, and the consequence, if the user has to confirm that.
-    consequence: Option<(String, Describe)>,
+    confirmation: Option<Confirmation>,
     /// Finds an error in a response whose status is a success.
     check: fn(&Value) -> Result<(), Failure>,
     is_at_most_once: bool,
 }
 
-/// Turns a response into a text for people.
-type Describe = fn(&Value) -> String;
+/// Advice that is added to the error for one problem.
+#[derive(Clone, Copy, Debug)]
+struct Hint {
+    problem: &'static str,
+    advice: &'static str,
+}
+
+/// What the user must confirm before a request is sent.
+#[derive(Debug)]
+struct Confirmation {
+    /// The resource that the request destroys.
+    path: String,
+    /// Describes the loss, from the response to a `GET` of `path`.
+    consequence: fn(&Value) -> String,
+}
 
 impl Request {
     fn new(method: &'static str, path: &str) -> Self {
@@ -110,7 +121,7 @@ impl Request {
             body: None,
             hint: None,
             columns: &[],
-            consequence: None,
+            confirmation: None,
             check: |_| Ok(()),
             is_at_most_once: false,
         }
@@ -156,7 +167,7 @@ impl Request {
 
     /// Adds advice to the error for the problem with this name.
     pub fn hint(self, refusal: &'static str, hint: &'static str) -> Self {
-        Request { hint: Some((refusal, hint)), ..self }
+        Request { hint: Some(Hint { problem: refusal, advice: hint }), ..self }
     }
 
     /// Shows only these fields of a list as text, in this order. JSON has all of them.
@@ -167,7 +178,7 @@ impl Request {
     /// Shows what the request destroys and asks before it is sent, unless the user has given `--yes`.
     /// `consequence` gets the response to a `GET` of the path so far.
     pub fn confirm(self, consequence: fn(&Value) -> String, yes: bool) -> Self {
-        Request { consequence: (!yes).then(|| (self.path.clone(), consequence)), ..self }
+        Request { confirmation: (!yes).then(|| Confirmation { path: self.path.clone(), consequence }), ..self }
     }
 
     /// Checks the response after it is printed.
@@ -202,11 +213,13 @@ pub(super) fn run(
     }
 
     block_on(args.run(async |client| {
-        if let Some((path, consequence)) = &request.consequence {
+        if let Some(Confirmation { path, consequence }) = &request.confirmation {
             let found = fetch(args, &client, &Request::get(path), path).await?;
             output::confirm(&output::escape_control(&consequence(&found.body)))?;
         }
+
         let response = fetch(args, &client, request, &path).await?;
+
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&response.body)?,
@@ -219,6 +232,7 @@ pub(super) fn run(
             Format::Text => out.line(&text(&response.body))?,
         }
         out.flush()?;
+
         (request.check)(&response.body)
     }))
 }
@@ -235,7 +249,25 @@ async fn fetch(args: &HttpArgs, client: &HttpClient, request: &Request, path: &s
         body: request.body.as_ref().map(|body| body.to_string().into()),
         ..HttpRequest::default()
     };
-    let failure = |error: RequestError| match error.effect {
+
+    // A request that is sent only once must not go to a node that hangs.
+    let mut first = 0;
+    if request.is_at_most_once {
+        let probe = client.send(0, &HttpRequest::get("/livez"), args.timeout).await;
+        first = probe.map_err(|error| Error::Unreachable(error.to_string()))?.retries as usize;
+    }
+
+    let response = client.send(first, &http_request, args.timeout).await;
+    let response = response.map_err(|error| failure_of(request, key, error))?;
+    if response.status >= 400 {
+        return Err(refusal(request, &response));
+    }
+    Ok(response)
+}
+
+/// The error for a request without a final response. `key`: its idempotency key.
+fn failure_of(request: &Request, key: &str, error: RequestError) -> Failure {
+    match error.effect {
         RequestEffect::NotSent => Error::Unreachable(error.to_string()).into(),
         RequestEffect::Unknown if request.is_at_most_once => {
             Error::UnknownOutcome(format!("{error}; check whether it has taken effect before you repeat it")).into()
@@ -245,26 +277,15 @@ async fn fetch(args: &HttpArgs, client: &HttpClient, request: &Request, path: &s
         ))
         .into(),
         RequestEffect::None | RequestEffect::Unknown => Failure::refused(error),
-    };
-
-    // Its only attempt must not go to a node that hangs.
-    let mut first = 0;
-    if request.is_at_most_once {
-        let probe = client.send(0, &HttpRequest::get("/livez"), args.timeout).await;
-        first = probe.map_err(|error| Error::Unreachable(error.to_string()))?.retries as usize;
     }
-
-    let response = client.send(first, &http_request, args.timeout).await.map_err(failure)?;
-    if response.status >= 400 {
-        return Err(refusal(request, &response));
-    }
-    Ok(response)
 }
 
 /// The error for a response with a status of 400 or more.
 pub(super) fn refusal(request: &Request, response: &HttpResponse) -> Failure {
-    let (status, name) = (response.status, response.problem());
+    let status = response.status;
+    let name = response.problem();
     let code = if matches!(status, 400 | 422) { exit::USAGE } else { exit::FAILED };
+
     let Some(detail) = response.body["detail"].as_str() else {
         // The routes of a program need not answer with problems.
         return match response.header("corduroy-node") {
@@ -278,7 +299,9 @@ pub(super) fn refusal(request: &Request, response: &HttpResponse) -> Failure {
         // The same exit code and advice as for `corduroy append`.
         return Error::Full { message: detail.to_owned(), retry_after: Duration::ZERO }.into();
     }
-    let hint = request.hint.filter(|(of, _)| *of == name).map_or(String::new(), |(_, hint)| format!(". {hint}"));
+
+    let hint = request.hint.filter(|hint| hint.problem == name);
+    let hint = hint.map_or(String::new(), |hint| format!(". {}", hint.advice));
     Failure::new(code, format!("{} ({name}){hint}", output::field(detail)))
 }
 
@@ -306,12 +329,15 @@ fn text(answer: &Value) -> String {
 
 /// Formats these fields of a list of objects. Long values are cut.
 pub(super) fn table(columns: &[&str], rows: &Value) -> String {
-    let cut = |text: String| match text.char_indices().nth(MAX_CELL) {
+    let row = |row: &Value| columns.iter().map(|name| shorten(cell(&row[name]))).collect();
+    output::table(columns, rows.as_array().into_iter().flatten().map(row))
+}
+
+fn shorten(text: String) -> String {
+    match text.char_indices().nth(MAX_CELL) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
-    };
-    let row = |row: &Value| columns.iter().map(|name| cut(cell(&row[name]))).collect();
-    output::table(columns, rows.as_array().into_iter().flatten().map(row))
+    }
 }
 
 fn is_table(value: &Value) -> bool {

@@ -1,4 +1,5 @@
 //! Commits the progress of a consumer to its cursor.
+use super::PartitionStart;
 use crate::{
     Client, Error,
     cursors::{Fence, Position},
@@ -25,7 +26,7 @@ pub(super) struct CursorCommitter {
 #[derive(Clone, Copy, Debug)]
 struct Progress {
     fence: u64,
-    /// After the processed records.
+    /// The position after the processed records.
     processed: Position,
     /// Offset of the cursor.
     committed: u64,
@@ -33,10 +34,11 @@ struct Progress {
 
 impl CursorCommitter {
     /// `acquired`: position and fence of the cursor, by partition.
-    pub(super) fn new(client: Client, topic: String, name: String, acquired: BTreeMap<u32, (Position, u64)>) -> Self {
-        let progress = |(processed, fence): (Position, u64)| Progress { fence, processed, committed: processed.offset };
-        let partitions = acquired.into_iter().map(|(partition, acquired)| (partition, progress(acquired))).collect();
-        let partitions = Mutex::new(partitions);
+    pub(super) fn new(client: Client, topic: String, name: String, acquired: BTreeMap<u32, PartitionStart>) -> Self {
+        let partitions = acquired.into_iter().map(|(partition, PartitionStart { position, fence })| {
+            (partition, Progress { fence, processed: position, committed: position.offset })
+        });
+        let partitions = Mutex::new(partitions.collect());
         let commit_lock = tokio::sync::Mutex::default();
         CursorCommitter { client, topic, name, partitions, commit_lock }
     }
@@ -63,6 +65,7 @@ impl CursorCommitter {
             .filter(|(_, p)| p.processed.offset != p.committed)
             .map(|(n, p)| (*n, *p))
             .collect();
+
         try_join_all(changed.into_iter().map(|(partition, progress)| self.commit_one(partition, progress))).await?;
         Ok(())
     }

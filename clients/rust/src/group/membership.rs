@@ -34,7 +34,7 @@ pub(super) struct Membership {
     id: String,
     state: watch::Sender<State>,
     deliveries: mpsc::Sender<Delivery>,
-    /// The next heartbeat has news.
+    /// Notified when partitions were released, so that the next heartbeat reports them at once.
     released: Notify,
     /// Held during a commit. Concurrent commits could overwrite a later offset with an earlier one.
     commit_lock: Mutex<()>,
@@ -43,7 +43,7 @@ pub(super) struct Membership {
 #[derive(Debug, Default)]
 struct State {
     epoch: u64,
-    /// By the ids of their readers, which are never reused.
+    /// The partitions of this member, by the ids of their readers. Ids are never reused.
     held: BTreeMap<u64, HeldPartition>,
     last_reader: u64,
     fenced: Vec<Assignment>,
@@ -71,10 +71,31 @@ struct Batch {
     since: Instant,
 }
 
+/// A processed position that is not committed yet.
+struct PendingCommit {
+    reader: u64,
+    position: Position,
+    assignment: Assignment,
+}
+
 impl State {
+    fn pending_commits(&self) -> Vec<PendingCommit> {
+        let pending = self.held.iter().filter_map(|(reader, held)| {
+            Some(PendingCommit { reader: *reader, position: held.uncommitted?, assignment: held.assignment.clone() })
+        });
+        pending.collect()
+    }
+
+    /// Returns the readers of revoked partitions whose records the caller has finished.
     fn releasable(&self) -> impl Iterator<Item = u64> {
         let revoked = self.held.iter().filter(|(_, held)| held.reader.is_none()).map(|(reader, _)| *reader);
         revoked.filter(|reader| self.in_progress.is_none_or(|batch| batch.reader != *reader))
+    }
+
+    fn release(&mut self, reader: u64) {
+        let in_progress = self.in_progress.map(|batch| batch.reader);
+        assert_ne!(in_progress, Some(reader), "a partition is released while the caller processes its records");
+        self.held.remove(&reader);
     }
 
     fn mark_processed(&mut self) {
@@ -109,6 +130,7 @@ impl Membership {
             released: Notify::new(),
             commit_lock: Mutex::default(),
         });
+
         let pause = membership.heartbeat(&membership.options.topics).await?;
         Ok((membership.clone(), tokio::spawn(membership.run(pause))))
     }
@@ -118,12 +140,13 @@ impl Membership {
             () = self.send_heartbeats(pause) => {}
             () = self.commit_and_release() => {}
         }
+
         self.state.send_modify(|state| state.held.values_mut().for_each(|held| held.reader = None));
         // If this fails, the session expires.
         drop(timeout(ATTEMPT_TIMEOUT, self.heartbeat(&[])).await);
     }
 
-    /// Returns when the consumer is closed. A heartbeat is not cancelled, or it could arrive after the one that leaves.
+    /// Returns when the consumer is closed. A heartbeat is never cancelled: it could then arrive after the one that leaves the group.
     async fn send_heartbeats(self: &Arc<Self>, mut pause: Duration) {
         loop {
             tokio::select! {
@@ -131,6 +154,7 @@ impl Membership {
                 () = self.deliveries.closed() => return,
                 _ = timeout(pause, self.released.notified()) => {}
             }
+
             let is_stuck = self
                 .state
                 .borrow()
@@ -159,14 +183,19 @@ impl Membership {
                 fenced: state.fenced.clone(),
             }
         };
+
         let attempt_timeout = (*session_timeout / 5).clamp(ATTEMPT_TIMEOUT / 10, ATTEMPT_TIMEOUT);
         let send = |channel| async move {
             Ok((Instant::now(), GroupsClient::new(channel).heartbeat(request.clone()).await?.into_inner()))
         };
         let (sent, response) = client.call_any_node(("", 0), None, CallKind::Read, attempt_timeout, send).await?;
+
         self.state.send_modify(|state| {
-            (state.epoch, state.session_end, state.failure) = (response.epoch, Some(sent + *session_timeout), None);
+            state.epoch = response.epoch;
+            state.session_end = Some(sent + *session_timeout);
+            state.failure = None;
             state.fenced.drain(..request.fenced.len());
+
             let mut new = HashSet::<Assignment>::from_iter(response.assigned);
             state.held.values_mut().filter(|held| !new.remove(&held.assignment)).for_each(|held| held.reader = None);
             for assignment in new {
@@ -175,6 +204,7 @@ impl Membership {
                 state.held.insert(state.last_reader, HeldPartition { assignment, uncommitted: None, reader });
             }
         });
+
         Ok(Duration::from_millis(response.pause_ms.into()))
     }
 
@@ -193,6 +223,7 @@ impl Membership {
             }
             sleep(RETRY_PAUSE).await;
         };
+
         let Assignment { topic, partition, .. } = assignment;
         let subscription = self.options.client.subscribe_at(&topic, partition, position).credit(CREDIT);
         forward_records(reader, (topic, partition), subscription, self.deliveries.clone()).await;
@@ -201,7 +232,7 @@ impl Membership {
     /// Fences the earlier owners of a partition. Returns where to read from.
     async fn claim(&self, Assignment { topic, partition, fence }: &Assignment) -> Result<Position, Error> {
         let GroupBuilder { client, group, start, .. } = &self.options;
-        let (position, _) = start.unless_cursor(client, (topic, *partition), group).await?;
+        let position = start.unless_cursor(client, (topic, *partition), group).await?.position;
         client.commit_position((topic, *partition), group, position, Fence::Claimed(*fence), "").await?;
         Ok(position)
     }
@@ -209,17 +240,17 @@ impl Membership {
     async fn commit_and_release(&self) {
         let interval = self.options.commit_every;
         loop {
-            drop(
-                timeout(interval.unwrap_or(Duration::MAX), self.wait(|state| state.releasable().next().is_some()))
-                    .await,
-            );
+            let releasable = self.wait(|state| state.releasable().next().is_some());
+            drop(timeout(interval.unwrap_or(Duration::MAX), releasable).await);
+
             let released: Vec<u64> = self.state.borrow().releasable().collect();
             if interval.is_some() {
                 // The next round tries again, or the next owner repeats the records.
                 drop(self.commit().await);
             }
+
             if !released.is_empty() {
-                self.state.send_modify(|state| released.iter().for_each(|reader| drop(state.held.remove(reader))));
+                self.state.send_modify(|state| released.iter().for_each(|reader| state.release(*reader)));
                 self.released.notify_one();
             }
         }
@@ -227,20 +258,22 @@ impl Membership {
 
     async fn commit(&self) -> Result<(), Error> {
         let _guard = self.commit_lock.lock().await;
-        let due = |(reader, held): (&u64, &HeldPartition)| Some((*reader, held.uncommitted?, held.assignment.clone()));
-        let due: Vec<_> = self.state.borrow().held.iter().filter_map(due).collect();
-        let commit = |(reader, position, assignment): (u64, Position, Assignment)| async move {
-            let GroupBuilder { client, group, .. } = &self.options;
-            let Assignment { topic, partition, fence } = assignment;
-            let result = client.commit_position((&topic, partition), group, position, Fence::Owned(fence), "").await;
-            self.state.send_modify(|state| match (&result, state.held.get_mut(&reader)) {
-                (Ok(_), Some(held)) => drop(held.uncommitted.take_if(|processed| processed.offset == position.offset)),
-                (Err(Error::CursorFenced { current, .. }), _) => state.mark_fenced(reader, *current),
-                _ => {}
-            });
-            result.map(drop)
-        };
-        join_all(due.into_iter().map(commit)).await.into_iter().collect()
+        let pending = self.state.borrow().pending_commits();
+        join_all(pending.into_iter().map(|commit| self.commit_one(commit))).await.into_iter().collect()
+    }
+
+    async fn commit_one(&self, commit: PendingCommit) -> Result<(), Error> {
+        let GroupBuilder { client, group, .. } = &self.options;
+        let PendingCommit { reader, position, assignment } = commit;
+        let Assignment { topic, partition, fence } = assignment;
+        let result = client.commit_position((&topic, partition), group, position, Fence::Owned(fence), "").await;
+
+        self.state.send_modify(|state| match (&result, state.held.get_mut(&reader)) {
+            (Ok(_), Some(held)) => drop(held.uncommitted.take_if(|processed| processed.offset == position.offset)),
+            (Err(Error::CursorFenced { current, .. }), _) => state.mark_fenced(reader, *current),
+            _ => {}
+        });
+        result.map(drop)
     }
 
     async fn wait(&self, holds: impl FnMut(&State) -> bool) {
@@ -264,7 +297,7 @@ impl Membership {
         }
     }
 
-    /// Records that the caller gets the records before a position, unless their partition is revoked.
+    /// Marks the records before `end` as in progress. Returns `false` if their partition is revoked: the caller must not get them.
     pub(super) fn begin_records(&self, reader: u64, end: Position) -> bool {
         self.state.send_if_modified(|state| {
             let is_read = state.held.get(&reader).is_some_and(|held| held.reader.is_some());

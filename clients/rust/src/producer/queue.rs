@@ -63,29 +63,37 @@ impl Reply {
     }
 }
 
+/// A job whose records are part of a request.
+#[derive(Debug)]
+struct BatchedJob {
+    /// Number of its records. 0: a flush marker.
+    count: u32,
+    reply: Reply,
+}
+
 /// A numbered request with the records of one or more jobs.
 #[derive(Debug)]
 struct Request {
     id: u64,
     sequence: u64,
     message: Arc<v1::AppendStreamRequest>,
-    /// The jobs, with their number of records.
-    jobs: Vec<(u32, Reply)>,
+    /// In the order of their records.
+    jobs: Vec<BatchedJob>,
     deadline: Instant,
     in_doubt: bool,
 }
 
 impl Request {
     fn count(&self) -> u64 {
-        self.jobs.iter().map(|(count, _)| u64::from(*count)).sum()
+        self.jobs.iter().map(|job| u64::from(job.count)).sum()
     }
 
     fn deliveries(&self) -> usize {
-        self.jobs.iter().filter(|(count, _)| *count > 0).count()
+        self.jobs.iter().filter(|job| job.count > 0).count()
     }
 
     fn fail(self, error: &Error) {
-        self.jobs.into_iter().for_each(|(_, reply)| reply.send(Err(error.clone())));
+        self.jobs.into_iter().for_each(|job| job.reply.send(Err(error.clone())));
     }
 }
 
@@ -206,27 +214,32 @@ impl PartitionQueue {
         if self.requests.len() >= self.limits.requests || !self.is_worth_a_request() {
             return None;
         }
+
         let Limits { request_bytes, request_records, .. } = self.limits;
         let Job { mut records, size, deadline, reply } = self.waiting.pop_front()?;
         let mut bytes = size;
-        let mut jobs = vec![(count(&records), reply)];
+        let mut jobs = vec![BatchedJob { count: count(&records), reply }];
         while let Some(next) = self.waiting.front()
             && bytes + next.size <= request_bytes
             && records.len() + next.records.len() <= request_records
         {
             let job = self.waiting.pop_front().expect("the queue has a front");
             bytes += job.size;
-            jobs.push((count(&job.records), job.reply));
+            jobs.push(BatchedJob { count: count(&job.records), reply: job.reply });
             records.extend(job.records);
         }
+
         self.waiting_bytes -= bytes;
         self.push_request(records, jobs, deadline);
         Some(())
     }
 
-    fn push_request(&mut self, records: Vec<v1::Record>, jobs: Vec<(u32, Reply)>, deadline: Instant) {
-        let (id, sequence) = (self.next_id, self.next);
-        (self.next_id, self.next) = (id + 1, sequence + records.len() as u64);
+    fn push_request(&mut self, records: Vec<v1::Record>, jobs: Vec<BatchedJob>, deadline: Instant) {
+        let id = self.next_id;
+        let sequence = self.next;
+        self.next_id += 1;
+        self.next += records.len() as u64;
+
         let append = v1::AppendRequest {
             topic: self.topic.clone(),
             partition: Some(self.partition),
@@ -246,11 +259,13 @@ impl PartitionQueue {
     /// Handles the acknowledgement of a request.
     pub(super) fn on_acknowledged(&mut self, id: u64, appended: Ack) -> StreamAction {
         let Some(request) = self.take_answered(id) else { return self.unexpected_response(id) };
+
         let mut first_offset = appended.first_offset;
-        for (count, reply) in request.jobs {
+        for BatchedJob { count, reply } in request.jobs {
             reply.send(Ok(Ack { first_offset, count, ..appended }));
             first_offset += u64::from(count);
         }
+
         self.refusal = None;
         StreamAction::Continue
     }
@@ -260,6 +275,7 @@ impl PartitionQueue {
         if self.in_flight == 0 || self.requests[0].id != id {
             return self.unexpected_response(id);
         }
+
         match &error {
             Error::AlreadyAppended(_) => {
                 let request = self.take_answered(id).expect("the id was checked above");
@@ -274,6 +290,7 @@ impl PartitionQueue {
                 self.requests[0].in_doubt = before;
             }
         }
+
         self.refusal = Some(error.clone());
         match &error {
             Error::UnknownOutcome(_) | Error::UnknownTopic(_) => {}
@@ -297,6 +314,7 @@ impl PartitionQueue {
             }
             _ => self.fail_first(&error),
         }
+
         self.fail_unnumbered();
         StreamAction::Close(error)
     }
@@ -310,21 +328,24 @@ impl PartitionQueue {
     /// Fails all expired jobs, with the last refusal or else with `otherwise`. Returns `true` if one of them was in
     /// flight: then the stream must be closed, because its next response would have no request.
     pub(super) fn expire(&mut self, now: Instant, otherwise: &Error) -> bool {
-        let mut owed = false;
+        let mut was_in_flight = false;
         let error = self.refusal.clone().unwrap_or_else(|| otherwise.clone());
+
         while self.requests.front().is_some_and(|request| request.deadline <= now) {
-            owed |= self.in_flight > 0;
+            was_in_flight |= self.in_flight > 0;
             self.doubt_in_flight();
             self.fail_first(&error);
         }
+
         while self.waiting.front().is_some_and(|job| job.deadline <= now && !job.records.is_empty()) {
             let job = self.waiting.pop_front().expect("the queue has a front");
             self.waiting_bytes -= job.size;
             job.reply.send(Err(error.clone()));
             self.stop_after_failure();
         }
+
         self.settle_flushes();
-        owed
+        was_in_flight
     }
 
     /// Attaches flush markers at the front of the queue to the last request, or answers them if there is none.
@@ -332,7 +353,7 @@ impl PartitionQueue {
         while self.waiting.front().is_some_and(|job| job.records.is_empty()) {
             let job = self.waiting.pop_front().expect("the queue has a front");
             match self.requests.back_mut() {
-                Some(last) => last.jobs.push((0, job.reply)),
+                Some(last) => last.jobs.push(BatchedJob { count: 0, reply: job.reply }),
                 None => job.reply.send(Ok(FLUSHED)),
             }
         }
@@ -344,6 +365,7 @@ impl PartitionQueue {
         while !self.requests.is_empty() {
             self.fail_first(error);
         }
+
         for job in mem::take(&mut self.waiting) {
             job.reply.send(Err(error.clone()));
             self.stop_after_failure();
@@ -409,25 +431,31 @@ impl PartitionQueue {
     /// Stops the queue for good, and fails all its jobs.
     fn stop(&mut self, error: &Error) {
         self.stopped = Some(error.clone());
+
         let mut in_doubt = true;
         for request in mem::take(&mut self.requests) {
             in_doubt &= request.in_doubt;
             request.fail(&if in_doubt { unknown_outcome(error) } else { error.clone() });
         }
+
         mem::take(&mut self.waiting).into_iter().for_each(|job| job.reply.send(Err(error.clone())));
-        (self.in_flight, self.waiting_bytes) = (0, 0);
+        self.in_flight = 0;
+        self.waiting_bytes = 0;
     }
 
     /// Starts a new epoch, and numbers the remaining requests from 0. The caller has settled all requests in doubt,
     /// except those that cannot have been appended because an earlier one was not.
     fn start_epoch(&mut self) {
         self.epoch = self.epoch.wrapping_add(1);
-        (self.next, self.in_flight) = (0, 0);
+        self.next = 0;
+        self.in_flight = 0;
+
         for at in 0..self.requests.len() {
             let sequence = self.next;
             let stamp = self.stamp(sequence);
             let request = &mut self.requests[at];
-            (request.sequence, request.in_doubt) = (sequence, false);
+            request.sequence = sequence;
+            request.in_doubt = false;
             if let Some(append) = Arc::make_mut(&mut request.message).append.as_mut() {
                 append.producer = stamp;
             }
@@ -440,13 +468,15 @@ impl PartitionQueue {
         let Some(Request { message, jobs, deadline, .. }) = self.requests.pop_front() else { return };
         let append = Arc::unwrap_or_clone(message).append.unwrap_or_default();
         let behind = mem::take(&mut self.requests);
+
         let mut records = append.records.into_iter();
-        for (count, reply) in jobs {
-            match (count, self.requests.back_mut()) {
-                (0, Some(before)) => before.jobs.push((0, reply)),
-                _ => self.push_request(records.by_ref().take(count as usize).collect(), vec![(count, reply)], deadline),
+        for job in jobs {
+            match (job.count, self.requests.back_mut()) {
+                (0, Some(before)) => before.jobs.push(job),
+                (count, _) => self.push_request(records.by_ref().take(count as usize).collect(), vec![job], deadline),
             }
         }
+
         self.requests.extend(behind);
         self.start_epoch();
     }

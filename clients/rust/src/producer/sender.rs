@@ -107,6 +107,7 @@ impl PartitionSender {
         if let Some(address) = self.hint.take() {
             return Some(Ok(Leader { address, term: 0 }));
         }
+
         let deadline = self.queue.deadline()?;
         let found = self.client.find_leader_by(deadline, &self.topic, self.partition, self.lost.as_ref()).await;
         match found {
@@ -129,6 +130,7 @@ impl PartitionSender {
             Ok(None) => return,
             Err(end) => end,
         };
+
         match end {
             StreamEnd::Done => {}
             StreamEnd::LeaderChanged => self.forget_leader(leader),
@@ -139,12 +141,14 @@ impl PartitionSender {
     /// Decides by the error of a node which node to try next, and pauses if needed.
     async fn handle_failure(&mut self, leader: Leader, error: &Error) {
         if error.is_denied() {
-            // Not only the failed request, but all that wait behind it.
+            // Every node refuses this client, so the requests behind the failed one fail, too.
             return self.queue.fail(error);
         }
+
         self.failures += 1;
         // No pause after the first failure: there may be a new leader already.
         let pause = if self.failures == 1 { Duration::ZERO } else { retry::pause(&mut self.backoff) };
+
         match retry::next_step(error, CallKind::Idempotent, &leader.address) {
             NextStep::After(busy) => self.pause(busy).await,
             NextStep::Follow(address) if self.hints < 2 && !self.is_lost(&address) => {
@@ -174,6 +178,7 @@ impl PartitionSender {
         if pause.is_zero() {
             return;
         }
+
         let until = Instant::now() + pause;
         match self.queue.deadline().filter(|deadline| *deadline < until) {
             Some(deadline) => {
@@ -198,6 +203,7 @@ impl PartitionSender {
         let client = self.client.clone();
         let topic = self.topic.clone();
         let partition = self.partition;
+
         tokio::select! {
             biased;
             opened = AppendStream::open(&client, leader) => opened.map(Some).map_err(StreamEnd::Failed),
@@ -219,33 +225,29 @@ impl PartitionSender {
         let mut successor: Option<BoxFuture<'static, Leader>> = None;
         let mut lingering: Option<std::pin::Pin<Box<Sleep>>> = None;
         let mut jobs = Vec::with_capacity(MAX_JOBS);
+
         loop {
             self.take_queued_jobs(&mut jobs);
             if self.closed && self.queue.is_idle() {
                 return StreamEnd::Done;
             }
-            if self.may_send(&mut lingering) {
-                let begins = self.queue.in_flight() == 0;
-                while let Some(request) = self.queue.next_to_send() {
-                    if begins {
-                        last_response = Instant::now();
-                    }
-                    if !stream.send(request) {
-                        return StreamEnd::Failed(Error::Lost(format!("the stream to {} is closed", leader.address)));
-                    }
-                }
+
+            if self.may_send(&mut lingering) && !self.send_requests(&stream, &mut last_response) {
+                return StreamEnd::Failed(Error::Lost(format!("the stream to {} is closed", leader.address)));
             }
             if idle && !self.queue.is_idle() {
                 idle = false;
                 check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
             }
+
             tokio::select! {
                 answer = stream.answer(&leader.address) => {
                     let answer = match answer {
                         Ok(answer) => answer,
                         Err(error) => return StreamEnd::Failed(error),
                     };
-                    (last_response, successor) = (Instant::now(), None);
+                    last_response = Instant::now();
+                    successor = None;
                     if let StreamAction::Close(error) = self.handle_response(answer, &mut leader) {
                         return StreamEnd::Failed(error);
                     }
@@ -258,6 +260,7 @@ impl PartitionSender {
                     let now = Instant::now();
                     idle = self.queue.is_idle();
                     check.as_mut().reset(now + if idle { IDLE_TIMEOUT } else { CHECK_INTERVAL });
+
                     if self.queue.deadline().is_some_and(|deadline| deadline <= now) && self.expire() {
                         return StreamEnd::Failed(Error::Timeout(format!("{} did not answer", leader.address)));
                     }
@@ -265,10 +268,7 @@ impl PartitionSender {
                         return StreamEnd::Done;
                     }
                     if self.queue.in_flight() > 0 && now - last_response > SILENCE_LIMIT && successor.is_none() {
-                        let (client, topic, than) = (self.client.clone(), self.topic.clone(), leader.clone());
-                        let partition = self.partition;
-                        let newer = async move { client.newer_leader(&topic, partition, &than).await };
-                        successor = Some(newer.boxed());
+                        successor = Some(self.watch_for_successor(&leader));
                     }
                 }
                 _ = async { successor.as_mut().expect("the branch is enabled").await }, if successor.is_some() => {
@@ -277,6 +277,30 @@ impl PartitionSender {
                 () = async { lingering.as_mut().expect("the branch is enabled").await }, if lingering.is_some() => {}
             }
         }
+    }
+
+    /// Sends the requests that are ready. Returns `false` if the stream is closed.
+    fn send_requests(&mut self, stream: &AppendStream, last_response: &mut Instant) -> bool {
+        // If no response was due, the leader's silence counts from now.
+        let was_idle = self.queue.in_flight() == 0;
+        while let Some(request) = self.queue.next_to_send() {
+            if was_idle {
+                *last_response = Instant::now();
+            }
+            if !stream.send(request) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns a future that resolves when another node leads in a later term.
+    fn watch_for_successor(&self, leader: &Leader) -> BoxFuture<'static, Leader> {
+        let client = self.client.clone();
+        let topic = self.topic.clone();
+        let partition = self.partition;
+        let leader = leader.clone();
+        async move { client.newer_leader(&topic, partition, &leader).await }.boxed()
     }
 
     fn take_queued_jobs(&mut self, jobs: &mut Vec<Job>) {
@@ -291,6 +315,7 @@ impl PartitionSender {
             *lingering = None;
             return true;
         };
+
         match lingering {
             Some(until) if until.is_elapsed() => {
                 *lingering = None;
@@ -312,7 +337,10 @@ impl PartitionSender {
                     leader.term = ok.term;
                     self.client.routes().confirm(&self.topic, self.partition, &leader.address, ok.term);
                 }
-                (self.lost, self.hints, self.failures) = (None, 0, 0);
+
+                self.lost = None;
+                self.hints = 0;
+                self.failures = 0;
                 self.backoff.reset();
                 self.queue.on_acknowledged(id, ok.into())
             }

@@ -32,12 +32,14 @@ impl AppendStream {
         let address = &leader.address;
         let mut grpc = Grpc::new(client.pool().channel(address)?);
         let (requests, outgoing) = mpsc::unbounded_channel();
+
         let opening = async {
             let not_ready = |error: tonic::transport::Error| Status::from_error(error.into());
             grpc.ready().await.map_err(not_ready)?;
             let request = Request::new(UnboundedReceiverStream::new(outgoing));
             grpc.streaming(request, PathAndQuery::from_static(METHOD), Codec).await
         };
+
         match timeout(OPEN_TIMEOUT, opening).await {
             Ok(Ok(answers)) => Ok(AppendStream { requests, answers: answers.into_inner() }),
             Ok(Err(status)) => Err(match Error::from_status(&status, address) {

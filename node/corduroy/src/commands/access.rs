@@ -134,6 +134,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     if let Command::Kafka { file, library } = &args.command {
         return print_kafka_settings(file, library);
     }
+
     block_on(args.admin.run(async |admin| {
         let mut out = Output::new();
         match &args.command {
@@ -184,6 +185,7 @@ fn print_kafka_settings(file: &Path, library: &str) -> Result<(), Failure> {
     let file = std::path::absolute(file).unwrap_or_else(|_| file.into());
     let file = file.display();
     let token = token.as_str();
+
     let text = match library {
         "java" => format!(
             "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\n\
@@ -206,7 +208,8 @@ impl NewAccess {
         let rules: Vec<String> = self.role.iter().chain(&self.allow).cloned().collect();
         let created = admin.create_access(&self.name, &rules, self.issue.valid).await?;
         let Err(why) = self.issue.write(&created, only_token) else { return Ok(()) };
-        // Nobody has the token, and it would block the name.
+
+        // Nobody has received the token, so the credentials would only block the name.
         Err(Failure::refused(match admin.revoke_access(&self.name).await {
             Ok(_) => format!("{why}. The credentials were revoked again"),
             Err(_) => format!("{why}. Free the name with `corduroy access revoke {}`", self.name),
@@ -215,7 +218,7 @@ impl NewAccess {
 }
 
 impl Issue {
-    /// Finds a wrong directory before the old credentials are given up.
+    /// Checks that the output file can be created, before the old credentials are given up.
     fn check_output(&self) -> Result<(), Failure> {
         let Some(file) = self.output.as_ref().filter(|file| !file.exists()) else { return Ok(()) };
         let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(".".as_ref());
@@ -248,9 +251,10 @@ fn print_secret(text: &str) -> io::Result<()> {
 async fn rules_of(admin: &Admin, name: &str) -> Result<Vec<String>, Failure> {
     let all = admin.list_access().await;
     if let Err(Error::NotAllowed(_) | Error::NotSignedIn(_)) = all {
-        // So that the audit log has the attempt with its name. No node accepts a change without rules.
+        // Try the change anyway, so that the audit log records it with the name. No node accepts a change without rules.
         let _ = admin.change_access(name, &[]).await;
     }
+
     let found = all?.into_iter().find(|access| access.name == name);
     found.map(|access| access.rules).ok_or_else(|| unknown(name))
 }

@@ -42,10 +42,11 @@ struct Row {
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let format = format.unwrap_or(Format::Text);
     block_on(async move {
-        let (start, records) = match read(&args.grpc.client().await?).await {
-            Err(Error::UnknownTopic(_)) => (0, Vec::new()),
-            records => records?,
+        let AuditLog { start, records } = match read(&args.grpc.client().await?).await {
+            Err(Error::UnknownTopic(_)) => AuditLog::default(),
+            log => log?,
         };
+
         let mut out = Output::new();
         if args.verify {
             check(&records)?;
@@ -59,6 +60,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             }
             return out.flush();
         }
+
         let rows = records.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
         match format {
             Format::Json => rows.iter().try_for_each(|row| out.json(row))?,
@@ -72,10 +74,18 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     })
 }
 
-/// Reads the whole topic. Returns its start, too.
-async fn read(client: &Client) -> Result<(u64, Vec<Record>), Error> {
+/// All records of the audit topic that are kept.
+#[derive(Default)]
+struct AuditLog {
+    /// Offset of the first record. The retention has deleted the earlier ones.
+    start: u64,
+    records: Vec<Record>,
+}
+
+async fn read(client: &Client) -> Result<AuditLog, Error> {
     let options = ReadOptions::default();
     let Offsets { start, end } = client.offsets(TOPIC, 0, &options).await?;
+
     let mut next = start;
     let mut records = Vec::new();
     while next < end {
@@ -83,7 +93,7 @@ async fn read(client: &Client) -> Result<(u64, Vec<Record>), Error> {
         next = page.records.last().map_or(end, |last| last.offset + 1);
         records.extend(page.records);
     }
-    Ok((start, records))
+    Ok(AuditLog { start, records })
 }
 
 fn check(records: &[Record]) -> Result<(), Failure> {

@@ -98,43 +98,55 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         let env = Env::real();
         let options = BackupOptions { without: args.without.clone(), last_digest: args.digest.clone() };
         let run = BackupRun { id: rand::random(), destination: destination(&args.dir), ..BackupRun::default() };
-        // If this fails, so does the backup, with a better error.
+
+        // If this report fails, the backup fails too, with a better error.
         source.admin.report_backup(&run).await.ok();
         let result = back_up(&source, &env, &args.dir, &options, &mut progress("copied")).await;
         if let (Err(error), Ok(_)) = (source.admin.report_backup(&ended(run, &result)).await, &result) {
             eprintln!("warning: the backup is done, but no node has recorded it: {error}");
         }
-        let BackupSummary { cluster, as_of, digest, topics, partitions, bytes, new_bytes, damaged, skipped } = result?;
-        if args.dir.metadata().is_ok_and(|found| found.mode() & 0o002 != 0) {
-            eprintln!(
-                "warning: every user can change {}: type `chmod o-w`, or restore it only with --digest",
-                args.dir.display()
-            );
-        }
-        for damage in damaged {
-            eprintln!("warning: {damage}. It was copied again; check the disk of the backup");
-        }
-        for name in &skipped {
-            eprintln!("warning: {name} was not copied: the backup has only what earlier runs have copied of it");
-        }
-        let mut out = Output::new();
-        let as_of = rfc3339(as_of);
-        match format.unwrap_or(Format::Text) {
-            Format::Json => out.json(&json!({
-                "cluster": cluster.to_string(), "asOf": as_of, "topics": topics, "partitions": partitions,
-                "bytes": bytes, "newBytes": new_bytes, "skipped": skipped, "digest": digest,
-            }))?,
-            Format::Text => out.line(&format!(
-                "{} has {}, {}, {} ({} new), as of {as_of}. Every log hash is verified\ndigest: {digest}",
-                args.dir.display(),
-                count(topics, "topic"),
-                count(partitions, "partition"),
-                show_size(bytes),
-                show_size(new_bytes),
-            ))?,
-        }
-        out.flush()
+
+        let summary = result?;
+        print_warnings(&args.dir, &summary);
+        print_summary(&args.dir, summary, format)
     }))
+}
+
+fn print_warnings(dir: &Path, summary: &BackupSummary) {
+    if dir.metadata().is_ok_and(|found| found.mode() & 0o002 != 0) {
+        eprintln!(
+            "warning: every user can change {}: type `chmod o-w`, or restore it only with --digest",
+            dir.display()
+        );
+    }
+    for damage in &summary.damaged {
+        eprintln!("warning: {damage}. It was copied again; check the disk of the backup");
+    }
+    for name in &summary.skipped {
+        eprintln!("warning: {name} was not copied: the backup has only what earlier runs have copied of it");
+    }
+}
+
+fn print_summary(dir: &Path, summary: BackupSummary, format: Option<Format>) -> Result<(), Failure> {
+    let BackupSummary { cluster, as_of, digest, topics, partitions, bytes, new_bytes, skipped, .. } = summary;
+    let as_of = rfc3339(as_of);
+
+    let mut out = Output::new();
+    match format.unwrap_or(Format::Text) {
+        Format::Json => out.json(&json!({
+            "cluster": cluster.to_string(), "asOf": as_of, "topics": topics, "partitions": partitions,
+            "bytes": bytes, "newBytes": new_bytes, "skipped": skipped, "digest": digest,
+        }))?,
+        Format::Text => out.line(&format!(
+            "{} has {}, {}, {} ({} new), as of {as_of}. Every log hash is verified\ndigest: {digest}",
+            dir.display(),
+            count(topics, "topic"),
+            count(partitions, "partition"),
+            show_size(bytes),
+            show_size(new_bytes),
+        ))?,
+    }
+    out.flush()
 }
 
 /// This machine and the directory, as in `scp`.
@@ -154,7 +166,7 @@ fn ended(run: BackupRun, result: &Result<BackupSummary, BackupError>) -> BackupR
     BackupRun { state: state.into(), detail: shortened(detail), bytes, new_bytes, ..run }
 }
 
-/// As much of a text as a report takes.
+/// Cuts a text to the length that a report accepts.
 fn shortened(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(1000));
     text
@@ -165,6 +177,7 @@ pub(super) fn progress(verb: &'static str) -> impl FnMut(u64) + Send {
     let style = ProgressStyle::with_template("{spinner} {decimal_bytes} {msg}, {decimal_bytes_per_sec}");
     let bar = ProgressBar::new_spinner().with_style(style.expect("the template is well-formed"));
     let bar = bar.with_message(verb).with_finish(ProgressFinish::AndClear);
+
     let mut printed = Instant::now();
     move |bytes| {
         bar.inc(bytes);

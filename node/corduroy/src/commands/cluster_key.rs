@@ -86,6 +86,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             let key = load(file)?;
             let key = if *finish { key.finished() } else { key.rotated() }.map_err(invalid)?;
             key.replace(file).map_err(|error| Failure::refused(format!("cannot write {}: {error}", file.display())))?;
+
             let name = file.display();
             let next = match finish {
                 false => format!("{name} has a new key: copy it to every machine, then repeat this with --finish"),

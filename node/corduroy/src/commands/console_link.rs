@@ -34,12 +34,14 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     block_on(args.http.run(async |client| {
         let link = link(&client).await?;
+
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&json!({ "url": link }))?,
             Format::Text => out.line(&link)?,
         }
         out.flush()?;
+
         open(&link);
         Ok(())
     }))
@@ -53,6 +55,7 @@ pub async fn link(client: &HttpClient) -> Result<String, Failure> {
     let (method, path) = if client.has_credentials() { ("POST", CODES) } else { ("GET", "/livez") };
     let request = HttpRequest { method, path, ..HttpRequest::default() };
     let response = client.send(0, &request, TIMEOUT).await.map_err(|error| Error::Unreachable(error.to_string()))?;
+
     // A code is only valid at the node that created it.
     let node = client.url(response.retries as usize);
     match response.body["code"].as_str() {

@@ -76,7 +76,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         let mut out = Output::new();
         match &args.command {
             Command::List { target } => {
-                let (rows, missing) = list(&client, target).await?;
+                let CursorList { rows, missing } = list(&client, target).await?;
                 match format {
                     Format::Json => out.json(&rows.iter().map(Row::json).collect::<Vec<_>>())?,
                     Format::Text if rows.is_empty() && missing.is_empty() => out.line("no cursors yet")?,
@@ -110,6 +110,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                         "{name} loses its offset {offset}, and its consumer begins again like a new one"
                     ))?;
                 }
+
                 client.delete_cursor(&target.topic, partition, name).await?;
                 eprintln!("{name} was at offset {offset}; `cursors set` creates it again");
                 match format {
@@ -130,18 +131,26 @@ fn single_partition(target: &Target) -> Result<u32, Failure> {
     })
 }
 
-/// Returns the cursors, and the partitions that do not answer, each with the reason.
-async fn list(client: &Client, target: &Target) -> Result<(Vec<Row>, Vec<String>), Failure> {
+struct CursorList {
+    rows: Vec<Row>,
+    /// The partitions that do not answer, each with the reason.
+    missing: Vec<String>,
+}
+
+/// Lists the cursors. Fails only if no partition answers.
+async fn list(client: &Client, target: &Target) -> Result<CursorList, Failure> {
     let topic = &target.topic;
     let partitions = match target.partition {
         Some(partition) => vec![partition],
         None => client.topology(topic).await?.partitions.iter().map(|route| route.partition).collect(),
     };
+
     let options = ReadOptions::default();
-    let read = |partition: &u32| {
+    let reads = partitions.iter().map(|partition| {
         try_join(client.cursors(topic, *partition, &options), client.offsets(topic, *partition, &options))
-    };
-    let answers = join_all(partitions.iter().map(read)).await;
+    });
+    let answers = join_all(reads).await;
+
     let has_answer = answers.iter().any(Result::is_ok);
     let mut rows = Vec::new();
     let mut missing = Vec::new();
@@ -154,7 +163,7 @@ async fn list(client: &Client, target: &Target) -> Result<(Vec<Row>, Vec<String>
             Err(error) => return Err(error.into()),
         }
     }
-    Ok((rows, missing))
+    Ok(CursorList { rows, missing })
 }
 
 /// Sets the offset and keeps the fence, so that the consumer that holds the cursor can still commit.
@@ -168,6 +177,7 @@ async fn set(client: &Client, topic: &str, partition: u32, name: &str, offset: u
             rfc3339(time)
         );
     }
+
     let bounds = client.offsets(topic, partition, &options).await?;
     let row = Row::new(partition, name.to_owned(), cursor, bounds);
     if row.missed > 0 {

@@ -50,6 +50,7 @@ pub(super) fn run(
     block_on(admin.run(async |admin| {
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let path = output.clone().unwrap_or_else(|| format!("debug-{}.json", now.replace([':', '-'], "")).into());
+
         let mut report = ClusterReport::collect_since(&admin, UNIX_EPOCH, true).await?;
         report.diagnostics.backups.iter_mut().for_each(|run| run.detail.clear());
         let bundle = json!({
@@ -61,6 +62,7 @@ pub(super) fn run(
             "topics": Value::from_iter(report.cluster.topics.iter().map(|topic| format!("{topic:?}"))),
             "nodes": nodes(&report),
         });
+
         let text = format!("{bundle:#}\n");
         let created = File::options().write(true).create_new(true).mode(0o600).open(&path);
         let written = created.and_then(|mut file| file.write_all(text.as_bytes()));
@@ -68,6 +70,7 @@ pub(super) fn run(
 
         let silent = &report.diagnostics.silent_nodes;
         silent.iter().for_each(|node| eprintln!("warning: node {node} does not answer, so the file lacks its metrics"));
+
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => {
@@ -82,7 +85,7 @@ pub(super) fn run(
 fn nodes(report: &ClusterReport) -> Value {
     Value::from_iter(report.cluster.nodes.iter().map(|node| {
         let (metrics, settings) = report.diagnostics.details.get(&node.id).cloned().unwrap_or_default();
-        // Only their names: the rest may be the text of a panic.
+        // Only the names of the checks: their details may contain the text of a panic.
         let checks = node.waiting_for.iter().map(|check| check.split(": ").next());
         json!({
             "id": node.id,

@@ -7,7 +7,7 @@ use crate::{
     output::{Format, Output, count, field, show_size, table},
 };
 use corduroy_runtime::status::{
-    Backup, ClusterReport, Consumer, ConsumerLag, Diagnostics, Election, Finding, StageLatency, TopicUsage,
+    Backup, ClusterReport, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, Finding, StageLatency, TopicUsage,
     show_seconds,
 };
 use serde_json::{Value, json};
@@ -106,18 +106,25 @@ pub(super) fn parse_since(text: &str) -> Result<SystemTime, String> {
     parse_time(&format!("{sign}{}", text.strip_prefix('@').unwrap_or(text)), SystemTime::now())
 }
 
-/// Asks the nodes, and prints the result. `answer` returns its JSON and its text.
+/// The result of a command, in both output formats.
+struct Answer {
+    json: Value,
+    text: String,
+}
+
+/// Collects the diagnostics of the nodes, and prints what `answer` makes of them.
 fn run(
     admin: &AdminArgs,
     elections_since: SystemTime,
     format: Option<Format>,
-    answer: &dyn Fn(Diagnostics) -> Result<(Value, String), Failure>,
+    answer: &dyn Fn(Diagnostics) -> Result<Answer, Failure>,
 ) -> Result<(), Failure> {
     block_on(admin.run(async |admin| {
         let diagnostics = ClusterReport::collect_since(&admin, elections_since, false).await?.diagnostics;
         let silent = diagnostics.silent_nodes.clone();
-        let (mut json, text) = answer(diagnostics)?;
+        let Answer { mut json, text } = answer(diagnostics)?;
         json["silentNodes"] = json!(silent);
+
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&json)?,
@@ -134,11 +141,14 @@ fn run(
 
 /// Findings as lines, each with its advice.
 pub(super) fn show_findings(findings: &[Finding]) -> String {
-    let lines = |Finding { text, advice }: &Finding| match &**advice {
+    findings.iter().map(show_finding).collect()
+}
+
+fn show_finding(Finding { text, advice }: &Finding) -> String {
+    match &**advice {
         "" => format!("- {}\n", field(text)),
         _ => format!("- {}\n  {advice}\n", field(text)),
-    };
-    findings.iter().map(lines).collect()
+    }
 }
 
 /// The findings, or a sentence if there are none, and then the details.
@@ -156,6 +166,7 @@ pub(super) fn consumers(args: &ConsumersArgs, format: Option<Format>) -> Result<
         let Diagnostics { mut consumers, omitted_consumers, leaderless, silent_nodes, .. } = found;
         consumers.retain(|read| args.name.as_ref().is_none_or(|name| *name == read.name));
         let is_complete = omitted_consumers == 0 && leaderless.is_empty() && silent_nodes.is_empty();
+
         let mut text = match &args.name {
             Some(name) if consumers.is_empty() && is_complete => {
                 return Err(Failure::refused(format!("no consumer named {name:?} reads a topic")));
@@ -164,6 +175,7 @@ pub(super) fn consumers(args: &ConsumersArgs, format: Option<Format>) -> Result<
             Some(_) => partitions_table(&consumers),
             None => consumers_table(&consumers),
         };
+
         if omitted_consumers > 0 {
             text += &format!(
                 "\nincomplete: {} with less lag, which `cursors list` shows",
@@ -173,137 +185,140 @@ pub(super) fn consumers(args: &ConsumersArgs, format: Option<Format>) -> Result<
         if !leaderless.is_empty() {
             text += &format!("\nincomplete: no leader for {}", leaderless.join(", "));
         }
-        Ok((json!({ "consumers": consumers, "omitted": omitted_consumers, "leaderless": leaderless }), text))
+
+        let json = json!({ "consumers": consumers, "omitted": omitted_consumers, "leaderless": leaderless });
+        Ok(Answer { json, text })
     })
 }
 
 fn consumers_table(consumers: &[ConsumerLag]) -> String {
-    let row = |Consumer { kind, name, topic, lag, lag_seconds, missed }: Consumer<'_>| {
-        vec![
-            name.into(),
-            kind.into(),
-            topic.into(),
-            or_unknown(lag),
-            or_unknown(lag_seconds.map(show_seconds)),
-            missed.to_string(),
-        ]
-    };
-    table(&["consumer", "kind", "reads", "lag", "behind", "missed"], Consumer::all(consumers).into_iter().map(row))
+    let rows = Consumer::all(consumers).into_iter().map(consumer_row);
+    table(&["consumer", "kind", "reads", "lag", "behind", "missed"], rows)
+}
+
+fn consumer_row(Consumer { kind, name, topic, lag, lag_seconds, missed }: Consumer<'_>) -> Vec<String> {
+    let behind = or_unknown(lag_seconds.map(show_seconds));
+    vec![name.into(), kind.into(), topic.into(), or_unknown(lag), behind, missed.to_string()]
 }
 
 fn partitions_table(consumers: &[ConsumerLag]) -> String {
-    let row = |ConsumerLag { name, partition, topic, source, offset, lag, lag_seconds, missed, .. }: &ConsumerLag| {
-        let name = partition.map_or_else(|| name.clone(), |partition| format!("{name}/{partition}"));
-        let behind = or_unknown(lag_seconds.map(show_seconds));
-        vec![name, format!("{topic}/{source}"), offset.to_string(), or_unknown(*lag), behind, missed.to_string()]
-    };
-    table(&["consumer", "reads", "offset", "lag", "behind", "missed"], consumers.iter().map(row))
+    table(&["consumer", "reads", "offset", "lag", "behind", "missed"], consumers.iter().map(partition_row))
+}
+
+fn partition_row(consumer: &ConsumerLag) -> Vec<String> {
+    let ConsumerLag { name, partition, topic, source, offset, lag, lag_seconds, missed, .. } = consumer;
+    let name = partition.map_or_else(|| name.clone(), |partition| format!("{name}/{partition}"));
+    let behind = or_unknown(lag_seconds.map(show_seconds));
+    vec![name, format!("{topic}/{source}"), offset.to_string(), or_unknown(*lag), behind, missed.to_string()]
 }
 
 pub(super) fn latency(args: &LatencyArgs, format: Option<Format>) -> Result<(), Failure> {
     const STAGES: [&str; 6] = ["command", "queue", "majority", "apply", "sync", "round-trip"];
     run(&args.admin, SystemTime::now(), format, &|mut found| {
         found.latencies.sort_by_key(|latency| STAGES.iter().position(|stage| *stage == latency.stage));
-        let name = |StageLatency { stage, subject, .. }: &StageLatency| match &**stage {
-            "command" => format!("command of {subject}"),
-            "round-trip" => format!("round trip to node {subject}"),
-            _ => stage.clone(),
-        };
-        let row = |latency: &StageLatency| {
-            let times = [latency.p50_seconds, latency.p99_seconds, latency.current_seconds].map(show_seconds);
-            [name(latency), latency.node.to_string(), latency.count.to_string()].into_iter().chain(times).collect()
-        };
-        // The others consist of these.
+
+        // The stages `command` and `majority` consist of the other ones.
         let parts = found.latencies.iter().filter(|latency| !["command", "majority"].contains(&&*latency.stage));
         let verdict = match parts.max_by(|one, other| one.p99_seconds.total_cmp(&other.p99_seconds)) {
             Some(most) => format!(
                 "no disk or link is slow now. The highest p99 is {} on node {}: {}",
-                name(most),
+                stage_name(most),
                 most.node,
                 show_seconds(most.p99_seconds)
             ),
             None => "nothing was written in the last minute".to_owned(),
         };
-        let rows = table(&["stage", "node", "count", "p50", "p99", "now"], found.latencies.iter().map(row));
-        Ok((json!({ "latencies": found.latencies }), report(&found.slow_parts(), &verdict, &[rows])))
+
+        let rows = table(&["stage", "node", "count", "p50", "p99", "now"], found.latencies.iter().map(latency_row));
+        let text = report(&found.slow_parts(), &verdict, &[rows]);
+        Ok(Answer { json: json!({ "latencies": found.latencies }), text })
     })
 }
 
+fn stage_name(StageLatency { stage, subject, .. }: &StageLatency) -> String {
+    match &**stage {
+        "command" => format!("command of {subject}"),
+        "round-trip" => format!("round trip to node {subject}"),
+        _ => stage.clone(),
+    }
+}
+
+fn latency_row(latency: &StageLatency) -> Vec<String> {
+    let times = [latency.p50_seconds, latency.p99_seconds, latency.current_seconds].map(show_seconds);
+    [stage_name(latency), latency.node.to_string(), latency.count.to_string()].into_iter().chain(times).collect()
+}
+
 pub(super) fn disks(args: &DisksArgs, format: Option<Format>) -> Result<(), Failure> {
-    let growth = |per_day: i64| format!("{}{}", if per_day < 0 { "-" } else { "" }, show_size(per_day.unsigned_abs()));
     run(&args.admin, SystemTime::now(), format, &|found| {
         let mut largest = BTreeMap::<&str, &TopicUsage>::new();
-        let mut nodes = Vec::new();
-        for disk in &found.disks {
-            for topic in &disk.topics {
-                let known = largest.entry(&topic.topic).or_insert(topic);
-                *known = std::cmp::max_by_key(*known, topic, |topic| topic.bytes);
-            }
-            nodes.push(vec![
-                disk.node.to_string(),
-                format!("{} of {}", show_size(disk.free_bytes), show_size(disk.total_bytes)),
-                show_size(disk.topics.iter().map(|topic| topic.bytes).sum()),
-                growth(disk.topics.iter().map(|topic| topic.bytes_per_day).fold(0, i64::saturating_add)),
-                show_seconds(disk.observed_seconds as f64),
-                match disk.seconds_left {
-                    None => "never".into(),
-                    Some(0) => "now".into(),
-                    Some(left) => show_seconds(left as f64),
-                },
-            ]);
+        for topic in found.disks.iter().flat_map(|disk| &disk.topics) {
+            let known = largest.entry(&topic.topic).or_insert(topic);
+            *known = std::cmp::max_by_key(*known, topic, |topic| topic.bytes);
         }
         let mut topics: Vec<&TopicUsage> = largest.into_values().collect();
         topics.sort_by_key(|topic| Reverse((topic.bytes_per_day, topic.bytes)));
-        let row = |topic: &TopicUsage| {
-            let limit =
-                topic.limit_bytes.map_or_else(|| "no retention".into(), |limit| show_size(limit.max(topic.bytes)));
-            vec![topic.topic.clone(), show_size(topic.bytes), growth(topic.bytes_per_day), limit]
-        };
+
+        let disk_rows = found.disks.iter().map(disk_row);
+        let topic_rows = topics.into_iter().map(topic_row);
         let tables = [
-            table(&["node", "free", "topics", "growth a day", "measured over", "full in"], nodes),
-            table(&["topic", "largest size on a node", "growth a day", "grows up to"], topics.into_iter().map(row)),
+            table(&["node", "free", "topics", "growth a day", "measured over", "full in"], disk_rows),
+            table(&["topic", "largest size on a node", "growth a day", "grows up to"], topic_rows),
         ];
         let text = report(
             &found.filling_disks(),
             "no disk will be full within a week, if each topic grows like this up to its retention",
             &tables,
         );
-        Ok((json!({ "disks": found.disks }), text))
+        Ok(Answer { json: json!({ "disks": found.disks }), text })
     })
+}
+
+fn disk_row(disk: &DiskUsage) -> Vec<String> {
+    vec![
+        disk.node.to_string(),
+        format!("{} of {}", show_size(disk.free_bytes), show_size(disk.total_bytes)),
+        show_size(disk.topics.iter().map(|topic| topic.bytes).sum()),
+        show_growth(disk.topics.iter().map(|topic| topic.bytes_per_day).fold(0, i64::saturating_add)),
+        show_seconds(disk.observed_seconds as f64),
+        match disk.seconds_left {
+            None => "never".into(),
+            Some(0) => "now".into(),
+            Some(left) => show_seconds(left as f64),
+        },
+    ]
+}
+
+fn topic_row(topic: &TopicUsage) -> Vec<String> {
+    let limit = topic.limit_bytes.map_or_else(|| "no retention".into(), |limit| show_size(limit.max(topic.bytes)));
+    vec![topic.topic.clone(), show_size(topic.bytes), show_growth(topic.bytes_per_day), limit]
+}
+
+fn show_growth(bytes_per_day: i64) -> String {
+    format!("{}{}", if bytes_per_day < 0 { "-" } else { "" }, show_size(bytes_per_day.unsigned_abs()))
 }
 
 pub(super) fn backups(args: &BackupsArgs, format: Option<Format>) -> Result<(), Failure> {
     run(&args.admin, SystemTime::now(), format, &|found| {
-        let row = |run: &Backup| {
-            let size = |bytes| if bytes == 0 && run.state != "complete" { "-".into() } else { show_size(bytes) };
-            let Backup { at, state, destination, detail, .. } = run;
-            let took = if state == "unfinished" { "-".into() } else { show_seconds(run.took_seconds) };
-            vec![
-                at.clone(),
-                state.clone(),
-                size(run.bytes),
-                size(run.new_bytes),
-                took,
-                destination.clone(),
-                detail.clone(),
-            ]
-        };
         let headings = ["began", "state", "size", "new", "took", "destination", "detail"];
-        let runs = Vec::from_iter((!found.backups.is_empty()).then(|| table(&headings, found.backups.iter().map(row))));
+        let rows = found.backups.iter().map(backup_row);
+        let runs = Vec::from_iter((!found.backups.is_empty()).then(|| table(&headings, rows)));
+
         let age = found.backups.iter().find(|run| run.state == "complete").map_or(0, |run| run.age_seconds);
         let verdict = format!("the last complete backup is {} old", show_seconds(age as f64));
-        Ok((json!({ "backups": found.backups }), report(&found.old_backup(), &verdict, &runs)))
+        let text = report(&found.old_backup(), &verdict, &runs);
+        Ok(Answer { json: json!({ "backups": found.backups }), text })
     })
+}
+
+fn backup_row(run: &Backup) -> Vec<String> {
+    let Backup { at, state, destination, detail, .. } = run;
+    let size = |bytes| if bytes == 0 && state != "complete" { "-".into() } else { show_size(bytes) };
+    let took = if state == "unfinished" { "-".into() } else { show_seconds(run.took_seconds) };
+    vec![at.clone(), state.clone(), size(run.bytes), size(run.new_bytes), took, destination.clone(), detail.clone()]
 }
 
 pub(super) fn elections(args: &ElectionsArgs, format: Option<Format>) -> Result<(), Failure> {
     run(&args.admin, args.since, format, &|found| {
-        let row = |election: &Election| {
-            let Election { at, partition, term, leader, previous, leaderless_seconds, .. } = election;
-            let leaders = previous.map_or_else(|| leader.to_string(), |previous| format!("{previous} -> {leader}"));
-            let without = or_unknown(leaderless_seconds.map(show_seconds));
-            vec![at.clone(), partition.clone(), term.to_string(), leaders, without, election.cause().into()]
-        };
         let since = humantime::format_rfc3339_seconds(args.since.max(SystemTime::UNIX_EPOCH));
         let headings = ["time", "partition", "term", "leader", "without a leader", "reason"];
         let text = match &found.elections[..] {
@@ -314,9 +329,16 @@ pub(super) fn elections(args: &ElectionsArgs, format: Option<Format>) -> Result<
                     Some(start) => format!("partitions were down until {}: the logs of their nodes say why", start.at),
                     None => format!("no fault has cost a leader since {since}"),
                 };
-                report(&faults.collect::<Vec<_>>(), &verdict, &[table(&headings, all.iter().map(row))])
+                report(&faults.collect::<Vec<_>>(), &verdict, &[table(&headings, all.iter().map(election_row))])
             }
         };
-        Ok((json!({ "elections": found.elections }), text))
+        Ok(Answer { json: json!({ "elections": found.elections }), text })
     })
+}
+
+fn election_row(election: &Election) -> Vec<String> {
+    let Election { at, partition, term, leader, previous, leaderless_seconds, .. } = election;
+    let leaders = previous.map_or_else(|| leader.to_string(), |previous| format!("{previous} -> {leader}"));
+    let without = or_unknown(leaderless_seconds.map(show_seconds));
+    vec![at.clone(), partition.clone(), term.to_string(), leaders, without, election.cause().into()]
 }

@@ -45,6 +45,7 @@ pub(super) fn run(args: &Args, app: &App, format: Option<Format>) -> Result<(), 
     let Some(partition) = args.target.partition else {
         return Err(Failure::usage(format!("name one partition of {topic}, such as {topic}/0")));
     };
+
     let upto = if args.uncommitted { DumpEnd::Written } else { DumpEnd::Committed };
     let found = dump(&Env::real().disk, &args.data, topic, partition, upto);
     let mut found = found.map_err(|error| match error {
@@ -52,6 +53,7 @@ pub(super) fn run(args: &Args, app: &App, format: Option<Format>) -> Result<(), 
         error => Failure::refused(error),
     })?;
     let left_out = found.uncommitted_entries();
+
     let mut out = Output::new().exit_when_closed();
     let format = format.unwrap_or(Format::Json);
     for record in &mut found {
@@ -59,6 +61,7 @@ pub(super) fn run(args: &Args, app: &App, format: Option<Format>) -> Result<(), 
         records::write(&mut out, format, &decoder, partition, &record)?;
     }
     out.flush()?;
+
     found.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
     if left_out > 0 {
         eprintln!("{left_out} more entries are not known to be committed; print them with --uncommitted");

@@ -92,14 +92,13 @@ pub(super) fn run(Args { command, http }: Args, format: Option<Format>) -> Resul
                 "offset",
             ])
         }
-        Command::Delete { name, yes } => {
-            let consequence = |group: &Value| {
-                format!("{} loses its offsets, and its next member begins like a new one", cell(&group["name"]))
-            };
-            Request::delete(PATH).at(name).confirm(consequence, yes).at_most_once()
-        }
+        Command::Delete { name, yes } => Request::delete(PATH).at(name).confirm(delete_consequence, yes).at_most_once(),
     };
     http.send(&request, format)
+}
+
+fn delete_consequence(group: &Value) -> String {
+    format!("{} loses its offsets, and its next member begins like a new one", cell(&group["name"]))
 }
 
 fn describe(group: &Value) -> String {

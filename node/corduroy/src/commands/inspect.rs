@@ -81,6 +81,7 @@ fn text(found: &Value) -> String {
         state => format!("{state:#}").lines().map(with_time).collect::<Vec<_>>().join("\n"),
     };
     let Some(events) = found["events"].as_array() else { return format!("{head}\n{state}") };
+
     // Without the data of the events, which is long. The JSON output has it.
     const COLUMNS: [&str; 5] = ["offset", "at", "term", "event", "cause"];
     let rows = events.iter().map(|event| COLUMNS.iter().map(|name| request::cell(&event[*name])).collect());

@@ -27,6 +27,7 @@ pub(super) fn run(args: &Args, command: &clap::Command) -> Result<(), Failure> {
         out.line(String::from_utf8_lossy(&page).trim_end())?;
         return out.flush();
     };
+
     clap_mangen::generate_to(command.clone(), dir)
         .map_err(|error| Failure::new(exit::FAILED, format!("{}: {error}", dir.display())))
 }

@@ -81,6 +81,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                     true => admin.remove_lost_node(id).await.map_err(refusal)?,
                     false => Removal { partitions: admin.remove_node(id).await.map_err(refusal)?, forced: Vec::new() },
                 };
+
                 forced.iter().for_each(|partition| eprintln!("warning: {partition}"));
                 match format {
                     Format::Json => out.json(&json!({ "removing": id, "partitions": partitions }))?,
@@ -113,7 +114,7 @@ fn consequence_of_force(cluster: &ClusterStatus, node: u64) -> String {
     format!("--force gives up all records that only node {node} has. Partitions that can lose records: {names}")
 }
 
-/// The failure of a command that the cluster refuses in its present state. Its arguments are valid.
+/// The failure of a command with valid arguments that the cluster refuses in its present state.
 pub(super) fn refusal(error: Error) -> Failure {
     match error {
         Error::Invalid(message) => Failure::refused(message),
@@ -122,24 +123,27 @@ pub(super) fn refusal(error: Error) -> Failure {
 }
 
 fn to_json(cluster: &ClusterStatus) -> Value {
-    let node = |node: &NodeView| {
-        let mut member = json!(Member::from(node));
-        member["leads"] = leads(cluster, node).into();
-        member["zone"] = node.zone.clone().into();
-        member["votes"] = node.is_voter.into();
-        member["services"] = node.services.clone().into();
-        member["version"] = node.version.clone().into();
-        let builds = node.builds.iter().map(|ServiceBuild { service, state_version, event_format, .. }| {
-json!({ "service": service, "stateVersion": state_version, "eventFormat": event_format }) });
-        member["builds"] = builds.collect();
-        member["protocol"] = node.protocol.into();
-        member
-    };
     json!({
-        "nodes": cluster.nodes.iter().map(node).collect::<Vec<_>>(),
+        "nodes": cluster.nodes.iter().map(|node| member_json(cluster, node)).collect::<Vec<_>>(),
         "pendingMoves": cluster.pending_moves,
         "moves": cluster.moves.iter().map(Move::from).collect::<Vec<_>>(),
     })
+}
+
+fn member_json(cluster: &ClusterStatus, node: &NodeView) -> Value {
+    let mut member = json!(Member::from(node));
+    member["leads"] = leads(cluster, node).into();
+    member["zone"] = node.zone.clone().into();
+    member["votes"] = node.is_voter.into();
+    member["services"] = node.services.clone().into();
+    member["version"] = node.version.clone().into();
+    member["builds"] = node.builds.iter().map(build_json).collect();
+    member["protocol"] = node.protocol.into();
+    member
+}
+
+fn build_json(ServiceBuild { service, state_version, event_format, .. }: &ServiceBuild) -> Value {
+    json!({ "service": service, "stateVersion": state_version, "eventFormat": event_format })
 }
 
 /// A table of the nodes, and one of the partitions that move, if there are any.
@@ -157,6 +161,7 @@ fn to_text(cluster: &ClusterStatus) -> String {
         ]
     });
     let mut text = table(&["node", "state", "partitions", "leads", "disk free", "votes", "zone", "address"], nodes);
+
     for paragraph in [describe_services(cluster), describe_upgrade(cluster), describe_moves(cluster)].iter().flatten() {
         text.push_str(&format!("\n\n{paragraph}"));
     }
@@ -169,27 +174,44 @@ fn to_text(cluster: &ClusterStatus) -> String {
 
 /// Which nodes run which version, and for which ones a new version waits. `None`: all run the same build.
 fn describe_upgrade(cluster: &ClusterStatus) -> Option<String> {
-    let nodes = || cluster.nodes.iter().filter(|node| node.replaced_by.is_none());
-    let list = |is_listed: &dyn Fn(&NodeView) -> bool| {
-        nodes().filter(|node| is_listed(node)).map(|node| format!("node {}", node.id)).collect::<Vec<_>>().join(", ")
-    };
-    let versions: BTreeSet<&str> = nodes().map(|node| &*node.version).filter(|version| !version.is_empty()).collect();
-    let runs = |version: &&str| format!("version {version}: {}", list(&|node| node.version == *version));
-    let mut lines: Vec<String> = versions.iter().filter(|_| versions.len() > 1).map(runs).collect();
-    let waits = |what: &str, known: &dyn Fn(&NodeView) -> u32| {
-        let latest = nodes().map(known).max().unwrap_or_default();
-        let older = list(&|node| (1..latest).contains(&known(node)));
-        (!older.is_empty()).then(|| format!("{what} {latest} waits for an upgrade of {older}"))
-    };
-    let services: BTreeSet<_> = nodes().flat_map(|node| &node.builds).map(|build| &build.service).collect();
-    for service in services {
-        let build =
-            |node: &NodeView| node.builds.iter().find(|build| build.service == *service).cloned().unwrap_or_default();
-        lines.extend(waits(&format!("{service}: state version"), &|node| build(node).state_version));
-        lines.extend(waits(&format!("{service}: event format"), &|node| build(node).event_format));
+    let nodes: Vec<&NodeView> = cluster.nodes.iter().filter(|node| node.replaced_by.is_none()).collect();
+    let mut lines = Vec::new();
+
+    let versions: BTreeSet<&str> =
+        nodes.iter().map(|node| &*node.version).filter(|version| !version.is_empty()).collect();
+    if versions.len() > 1 {
+        for version in versions {
+            lines.push(format!("version {version}: {}", list_nodes(&nodes, |node| node.version == version)));
+        }
     }
-    lines.extend(waits("protocol version", &|node| node.protocol));
+
+    let services: BTreeSet<_> = nodes.iter().flat_map(|node| &node.builds).map(|build| &build.service).collect();
+    for service in services {
+        let what = format!("{service}: state version");
+        lines.extend(describe_wait(&nodes, &what, |node| build_of(node, service).state_version));
+        let what = format!("{service}: event format");
+        lines.extend(describe_wait(&nodes, &what, |node| build_of(node, service).event_format));
+    }
+    lines.extend(describe_wait(&nodes, "protocol version", |node| node.protocol));
+
     (!lines.is_empty()).then(|| lines.join("\n"))
+}
+
+/// Names the nodes that do not know the latest version of `what` yet. Nodes whose version is 0 (unknown) are left out.
+fn describe_wait(nodes: &[&NodeView], what: &str, version_of: impl Fn(&NodeView) -> u32) -> Option<String> {
+    let latest = nodes.iter().copied().map(&version_of).max().unwrap_or_default();
+    let older = list_nodes(nodes, |node| (1..latest).contains(&version_of(node)));
+    (!older.is_empty()).then(|| format!("{what} {latest} waits for an upgrade of {older}"))
+}
+
+/// Such as `node 1, node 5`.
+fn list_nodes(nodes: &[&NodeView], is_listed: impl Fn(&NodeView) -> bool) -> String {
+    let listed = nodes.iter().filter(|node| is_listed(node));
+    listed.map(|node| format!("node {}", node.id)).collect::<Vec<_>>().join(", ")
+}
+
+fn build_of(node: &NodeView, service: &str) -> ServiceBuild {
+    node.builds.iter().find(|build| build.service == service).cloned().unwrap_or_default()
 }
 
 /// Which nodes run which services. `None`: all run the same.
@@ -198,6 +220,7 @@ fn describe_services(cluster: &ClusterStatus) -> Option<String> {
     for node in &cluster.nodes {
         groups.entry(&node.services).or_default().push(node.id.to_string());
     }
+
     let rows = groups.iter().map(|(services, nodes)| {
         vec![nodes.join(","), if services.is_empty() { "none".into() } else { services.join(", ") }]
     });

@@ -137,6 +137,7 @@ pub(crate) fn command_line(app: &App) -> Result<Command, Failure> {
     if let Some(Subcommand { name, .. }) = app.commands.iter().find(|command| !names.insert(command.name)) {
         return Err(Failure::usage(format!("the program already has a command named {name:?}: choose another name")));
     }
+
     let subcommands = app.commands.iter().map(|command| (command.add_arguments)(Command::new(command.name)));
     let subcommands: Vec<Command> = subcommands.collect();
     if let Some(name) = subcommands.iter().find(|command| has_format(command)).map(Command::get_name) {
@@ -144,6 +145,7 @@ pub(crate) fn command_line(app: &App) -> Result<Command, Failure> {
             "the command {name:?} has an argument named format, which every command has already: choose another name"
         )));
     }
+
     let mut command = GlobalArgs::augment_args(Command::new(app.name))
         .version(app.version)
         .propagate_version(true)
@@ -156,6 +158,7 @@ pub(crate) fn command_line(app: &App) -> Result<Command, Failure> {
         let details = general.split_once("\n\n").map_or("", |(_, details)| details);
         command = command.about(about).long_about(format!("{about}\n\n{details}"));
     }
+
     Ok(with_groups(app, with_name(with_common_rules(command), app.name)))
 }
 
@@ -180,6 +183,7 @@ fn with_groups(app: &App, command: Command) -> Command {
         }
     }
     groups.sort_by_key(|group| [CLUSTER, LOG, OPERATIONS, DIAGNOSIS, SHELL].contains(group));
+
     let heading = *command.get_styles().get_header();
     let mut list = String::new();
     for group in groups {
@@ -196,6 +200,7 @@ fn with_groups(app: &App, command: Command) -> Command {
         }
         list.push('\n');
     }
+
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{heading}Options:{heading:#}\n{{options}}{{after-help}}"
     );
@@ -204,17 +209,19 @@ fn with_groups(app: &App, command: Command) -> Command {
 
 /// Puts the name of the program into all help texts.
 fn with_name(command: Command, name: &str) -> Command {
-    let named = |text: Option<&StyledStr>| {
-        Resettable::from(text.map(|text| StyledStr::from(renamed(&text.ansi().to_string(), name))))
-    };
     let [about, long_about, after_help] =
-        [command.get_about(), command.get_long_about(), command.get_after_help()].map(named);
-    let of_argument = |argument: clap::Arg| {
-        let [help, long_help] = [argument.get_help(), argument.get_long_help()].map(named);
-        argument.help(help).long_help(long_help)
-    };
+        [command.get_about(), command.get_long_about(), command.get_after_help()].map(|text| renamed_help(text, name));
     let command = command.about(about).long_about(long_about).after_help(after_help);
-    command.mut_args(of_argument).mut_subcommands(|command| with_name(command, name))
+    command.mut_args(|argument| argument_with_name(argument, name)).mut_subcommands(|command| with_name(command, name))
+}
+
+fn argument_with_name(argument: clap::Arg, name: &str) -> clap::Arg {
+    let [help, long_help] = [argument.get_help(), argument.get_long_help()].map(|text| renamed_help(text, name));
+    argument.help(help).long_help(long_help)
+}
+
+fn renamed_help(text: Option<&StyledStr>, name: &str) -> Resettable<StyledStr> {
+    Resettable::from(text.map(|text| StyledStr::from(renamed(&text.ansi().to_string(), name))))
 }
 
 /// Replaces the word `corduroy`, except in the names of directories and crates.

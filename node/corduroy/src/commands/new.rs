@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// It is built and tested as an example of this crate.
+/// The `main.rs` of a new project. It is built and tested as an example of this crate.
 const MAIN: &str = include_str!("../../examples/template.rs");
 /// Cargo refuses binaries with these names, or they are dependencies.
 const TAKEN: [&str; 10] =
@@ -44,16 +44,7 @@ struct Args {
 
 fn run(Args { dir, corduroy }: &Args, format: Option<Format>) -> Result<(), Failure> {
     let name = dir.file_name().unwrap_or(dir.as_os_str()).to_string_lossy();
-    let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
-    if !name.starts_with(|c: char| c.is_ascii_lowercase()) || !name.chars().all(is_valid) {
-        return Err(Failure::usage(format!("invalid name {name:?}: use a-z, 0-9, - and _, and begin with a letter")));
-    }
-    if TAKEN.contains(&&*name) || name.starts_with("corduroy-") {
-        return Err(Failure::usage(format!("the name {name:?} is taken by Cargo or a dependency: choose another one")));
-    }
-    let no_clone = |path: &Path| {
-        Failure::usage(format!("{} is no clone of Corduroy: it has no node/corduroy/Cargo.toml", path.display()))
-    };
+    check_name(&name)?;
     let clone = match corduroy {
         Some(path) => Some(clone_at(path).ok_or_else(|| no_clone(path))?),
         None => clone_at(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")),
@@ -61,8 +52,10 @@ fn run(Args { dir, corduroy }: &Args, format: Option<Format>) -> Result<(), Fail
     if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Failure::refused(format!("{} is not empty: choose another name", dir.display())));
     }
+
     write(dir, &name, clone.as_deref())
         .map_err(|error| Failure::new(exit::FAILED, format!("cannot create {}: {error}", dir.display())))?;
+
     let mut out = Output::new();
     if format == Some(Format::Json) {
         out.json(&json!({ "name": name, "path": dir.to_string_lossy() }))?;
@@ -73,12 +66,27 @@ fn run(Args { dir, corduroy }: &Args, format: Option<Format>) -> Result<(), Fail
     out.flush()
 }
 
+fn check_name(name: &str) -> Result<(), Failure> {
+    let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
+    if !name.starts_with(|c: char| c.is_ascii_lowercase()) || !name.chars().all(is_valid) {
+        return Err(Failure::usage(format!("invalid name {name:?}: use a-z, 0-9, - and _, and begin with a letter")));
+    }
+    if TAKEN.contains(&name) || name.starts_with("corduroy-") {
+        return Err(Failure::usage(format!("the name {name:?} is taken by Cargo or a dependency: choose another one")));
+    }
+    Ok(())
+}
+
+fn no_clone(path: &Path) -> Failure {
+    Failure::usage(format!("{} is no clone of Corduroy: it has no node/corduroy/Cargo.toml", path.display()))
+}
+
 fn clone_at(path: &Path) -> Option<PathBuf> {
     path.canonicalize().ok().filter(|root| root.join("node/corduroy/Cargo.toml").is_file())
 }
 
 fn write(dir: &Path, name: &str, clone: Option<&Path>) -> io::Result<()> {
-    // A text of JSON is one of TOML, too.
+    // A JSON string is a valid TOML string, too.
     let source = match clone {
         Some(root) => format!("path = {}", json!(root.join("node/corduroy").to_string_lossy())),
         None => format!("version = {}", json!(env!("CARGO_PKG_VERSION"))),
@@ -121,10 +129,12 @@ lto = "thin"
 [workspace]
 "#
     );
+
     fs::create_dir_all(dir.join("src"))?;
     fs::write(dir.join("Cargo.toml"), manifest)?;
     fs::write(dir.join("src/main.rs"), MAIN.replace(r#""template""#, &format!("{name:?}")))?;
     fs::write(dir.join(".gitignore"), "/target\n/.corduroy\n")?;
+
     // The versions that Corduroy was tested with. Cargo removes those that the project does not need.
     let lock = clone.and_then(|root| fs::read(root.join("Cargo.lock")).ok());
     lock.map_or(Ok(()), |lock| fs::write(dir.join("Cargo.lock"), lock))

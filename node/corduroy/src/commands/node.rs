@@ -90,15 +90,8 @@ pub(super) fn after_help(keys: &[String]) -> String {
         let (table, name) = key.rsplit_once('.').unwrap_or(("", key));
         tables.entry(table).or_default().push(name);
     }
-    let line = |(table, names): (&str, Vec<&str>)| {
-        let header = match table {
-            "" => String::new(),
-            "nodes" => "[[nodes]] ".to_owned(),
-            _ => format!("[{table}] "),
-        };
-        format!("  {header}{}\n", names.join(", "))
-    };
-    let tables: String = tables.into_iter().map(line).collect();
+    let tables: String = tables.into_iter().map(|(table, names)| describe_table(table, &names)).collect();
+
     format!(
         "\
 Examples:
@@ -118,21 +111,33 @@ peer port is the one in --peers."
     )
 }
 
+/// One line with a table of the configuration file and its keys.
+fn describe_table(table: &str, names: &[&str]) -> String {
+    let header = match table {
+        "" => String::new(),
+        "nodes" => "[[nodes]] ".to_owned(),
+        _ => format!("[{table}] "),
+    };
+    format!("  {header}{}\n", names.join(", "))
+}
+
 pub(super) fn run(args: Args, app: &App) -> Result<(), Failure> {
     if let Some(path) = args.output.clone() {
         let file = LogFile { path, size: MAX_OUTPUT };
         limit_output(&file).map_err(|error| Failure::start(format!("cannot open {}: {error}", file.path.display())))?;
     }
+
     let Args { exit_with_parent, log_format, .. } = args;
     let log_level = args.log_level.clone();
     let file = args.config.clone();
     let mut sources = ConfigSources { file: file.clone(), ..ConfigSources::default() }.with_process_environment();
     if let Some(address) = &args.listen_kafka {
-        // It is no setting of every node, so it has no place among the flags.
+        // Only programs with a Kafka port have this setting, so `Flags` has no field for it.
         sources.environment.retain(|(name, _)| name != KAFKA_VARIABLE);
         sources.environment.push((KAFKA_VARIABLE.into(), address.clone()));
     }
     let LoadedConfig { node: mut config, own: node } = app.load(&ConfigSources { flags: flags(args), ..sources })?;
+
     logs::init(log_format, &log_level, config.log_file.as_ref())?;
     os::raise_file_limit().map_err(Failure::start)?;
 

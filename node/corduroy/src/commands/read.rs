@@ -24,8 +24,11 @@ mod group;
 /// Pause between two attempts to reach a partition that is down.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Records, and the partition that they are from.
-type Batch = (u32, Vec<Record>);
+/// Consecutive records of one partition.
+struct Batch {
+    partition: u32,
+    records: Vec<Record>,
+}
 
 /// Print the records of a topic or partition.
 ///
@@ -134,7 +137,7 @@ impl FromStr for StartPosition {
 }
 
 impl StartPosition {
-    /// First offset to read in a partition with these bounds. [`Reader::begin`] finds that of a time.
+    /// First offset to read in a partition with these bounds. [`Reader::begin`] finds the offset for a time.
     fn first(self, bounds: Offsets) -> u64 {
         match self {
             StartPosition::Start | StartPosition::At(_) => bounds.start,
@@ -162,6 +165,7 @@ pub(super) fn run(args: Args, app: &App, format: Option<Format>) -> Result<(), F
             None => None,
             Some(node) => Some(address_of(&client, node).await?),
         };
+
         let reader = Reader {
             options: ReadOptions { consistency: args.consistency, node, ..ReadOptions::default() },
             client,
@@ -177,6 +181,7 @@ pub(super) fn run(args: Args, app: &App, format: Option<Format>) -> Result<(), F
                 args.key.as_ref().map_or(all, |key| vec![by_key::partition_of(key, topology.partitions.len())])
             }
         };
+
         let mut sink = Sink { out: Output::new().exit_when_closed(), format, decoder, left: args.max };
         if let Some(group) = &args.group {
             return reader.read_as_member(group, &mut sink).await;
@@ -265,6 +270,7 @@ impl Reader {
             }
             from => from.first(bounds),
         };
+
         if self.is_single && first > bounds.end {
             let topic = &self.topic;
             let end = bounds.end;
@@ -272,6 +278,7 @@ impl Reader {
                 "offset {first} is past the end of {topic}/{partition}, which is {end}"
             )));
         }
+
         let wanted = match self.from {
             StartPosition::Offset(offset) => offset,
             StartPosition::Last(count) => bounds.end.saturating_sub(count),
@@ -313,6 +320,7 @@ impl Reader {
                     }
                     page => page?,
                 };
+
                 let wanted = page.records.partition_point(|record| record.offset < bounds.end);
                 sink.take(partition, &page.records[..wanted])?;
                 match page.records.last() {
@@ -324,6 +332,7 @@ impl Reader {
                 }
             }
         }
+
         sink.out.flush()?;
         down.map_or(Ok(()), |error| Err(error.into()))
     }
@@ -376,7 +385,7 @@ impl Reader {
         loop {
             let wanted = subscription.next_offset();
             match subscription.next().await {
-                Ok(records) => drop(batches.send((partition, records)).await),
+                Ok(records) => drop(batches.send(Batch { partition, records }).await),
                 Err(Error::Trimmed { start, .. }) if start > wanted => {
                     self.report_trimmed(partition, wanted, start);
                     subscription.skip_to(start);
@@ -398,15 +407,16 @@ impl Reader {
                     incoming.recv().await
                 }
             };
-            let Some((partition, mut batch)) = next else { break };
+            let Some(Batch { partition, mut records }) = next else { break };
+
             if let StartPosition::Offset(first) = self.from {
                 // A partition that ends before the requested offset is followed from its end.
-                batch.retain(|record| record.offset >= first);
+                records.retain(|record| record.offset >= first);
             }
             if let StartPosition::At(time) = self.from {
-                batch.retain(|record| record.time >= time);
+                records.retain(|record| record.time >= time);
             }
-            sink.take(partition, &batch)?;
+            sink.take(partition, &records)?;
         }
         Ok(())
     }

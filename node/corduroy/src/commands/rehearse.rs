@@ -32,6 +32,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, app: &App, format: Option<Format>) -> Result<(), Failure> {
     block_on(async {
         let results = app.with_default_settings().services().rehearse(&args.backup, &mut progress("replayed")).await?;
+
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&results)?,
@@ -40,6 +41,7 @@ pub(super) fn run(args: &Args, app: &App, format: Option<Format>) -> Result<(), 
             }
         }
         out.flush()?;
+
         match results.into_iter().find_map(|result| result.failure).map(Halt::IncompatibleBuild) {
             Some(halt) => Err(Failure::new(halt.exit_code(), halt.detail())),
             None => Ok(()),

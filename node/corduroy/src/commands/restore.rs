@@ -91,19 +91,19 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         Some(file) => ClusterKey::load(file).map_err(Failure::usage)?.cluster(),
         None => Uuid::now_v7().into_bytes(),
     });
-    let (dir, without) = (args.data.clone(), args.without.clone());
     let request = RestoreRequest {
         source,
         digest: args.digest.clone(),
-        dir,
+        dir: args.data.clone(),
         cluster,
-        without,
+        without: args.without.clone(),
         truncate_damaged: args.truncate_damaged,
         limits: Limits::default(),
     };
+
     block_on(async {
         let restored = restore(&request, &Env::real(), &mut progress("restored")).await;
-        // Damage is found only after the directory was seen to be empty. The next attempt needs it so again.
+        // The directory was empty before the damage was found, and the next attempt needs it empty again.
         if matches!(restored, Err(BackupError::Damaged { .. }))
             && args.data.exists()
             && let Err(error) = clear(&args.data)
@@ -112,6 +112,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         }
         let restored = restored?;
         restored.warnings.iter().for_each(|warning| eprintln!("warning: {}", in_hints(warning)));
+
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&json!({
@@ -148,6 +149,7 @@ fn describe(args: &Args, cluster: ClusterId, restored: &RestoreSummary) -> Strin
             "Records that only other nodes had are missing, and so are {left_out} later entries of services that had read them."
         ),
     };
+
     let program = program_name();
     let data = args.data.display();
     format!(

@@ -62,6 +62,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             wait::until_settled(&admin, limit).await?;
         }
         let report = ClusterReport::collect(&admin).await?;
+
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&report.status())?,
@@ -108,6 +109,7 @@ fn warnings_of_nodes(report: &ClusterReport) -> Vec<Finding> {
             warnings.push(Finding::new(text, "reads by index are refused there until it has caught up"));
         }
     }
+
     // The warnings about a hold sum up its delays.
     for partition in report.cluster.partitions.iter().filter(|_| report.diagnostics.hold.is_none()) {
         let PartitionView { topic, partition, retention_delay: Some(why), .. } = partition else { continue };
@@ -158,24 +160,24 @@ fn describe_wrong_clock(clock: &ClockStatus) -> String {
 
 /// Formats partitions as a table.
 pub(super) fn partitions_table<'a>(partitions: impl IntoIterator<Item = &'a PartitionView>) -> String {
-    let rows = partitions.into_iter().map(|p| {
-        let leader = p.leader.map_or("none".into(), |leader| leader.to_string());
-        let replicas: Vec<String> = p.replicas.iter().map(u64::to_string).collect();
-        if replicas.is_empty() {
-            return [&format!("{}/{}", p.topic, p.partition), "none", "-", "no answer", "-", "-"]
-                .map(str::to_owned)
-                .into();
-        }
-        vec![
-            format!("{}/{}", p.topic, p.partition),
-            leader,
-            p.term.to_string(),
-            replicas.join(","),
-            p.start_offset.to_string(),
-            p.end_offset.to_string(),
-        ]
-    });
-    table(&["partition", "leader", "term", "replicas", "start", "end"], rows)
+    table(&["partition", "leader", "term", "replicas", "start", "end"], partitions.into_iter().map(partition_row))
+}
+
+fn partition_row(view: &PartitionView) -> Vec<String> {
+    let name = format!("{}/{}", view.topic, view.partition);
+    if view.replicas.is_empty() {
+        return [name.as_str(), "none", "-", "no answer", "-", "-"].map(str::to_owned).into();
+    }
+
+    let replicas: Vec<String> = view.replicas.iter().map(u64::to_string).collect();
+    vec![
+        name,
+        view.leader.map_or("none".into(), |leader| leader.to_string()),
+        view.term.to_string(),
+        replicas.join(","),
+        view.start_offset.to_string(),
+        view.end_offset.to_string(),
+    ]
 }
 
 #[cfg(test)]

@@ -124,6 +124,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                     Err(Error::TopicExists(_)) if *if_not_exists => ("found", find(&admin, name).await?),
                     created => ("created", created?),
                 };
+
                 warn_of_two_replicas(*replication);
                 match format {
                     Format::Json => out.json(&topic_json(&topic))?,
@@ -138,13 +139,14 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 if !yes && !lost.is_empty() {
                     confirm_change(&admin, &topic, &lost.join(". ")).await?;
                 }
-                alter(&mut out, &admin, name, (*replication, retain), format).await?;
+                alter(&mut out, &admin, name, *replication, retain, format).await?;
             }
             Command::Delete { name, force, yes } => {
                 if !yes {
                     let (cluster, topic) = look_up(&admin, name).await?;
                     confirm_change(&admin, &topic, &consequences::of_deletion(&cluster, &topic)).await?;
                 }
+
                 if *force {
                     admin.delete_service_topic(name).await?
                 } else {
@@ -160,7 +162,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     }))
 }
 
-/// In Kafka, two replicas tolerate one failure.
+/// Users of Kafka expect two replicas to tolerate one failure. Here a majority must run.
 fn warn_of_two_replicas(replication: Option<u32>) {
     if replication == Some(2) {
         eprintln!("warning: a partition with 2 replicas stops while either of them is down. 3 tolerate one failure");
@@ -170,7 +172,8 @@ fn warn_of_two_replicas(replication: Option<u32>) {
 /// Asks the user. The answer may come hours later, and holds only for the topic as it was shown.
 async fn confirm_change(admin: &Admin, topic: &TopicInfo, consequence: &str) -> Result<(), Failure> {
     confirm(consequence)?;
-    match look_up(admin, &topic.name).await?.1 == *topic {
+    let (_, current) = look_up(admin, &topic.name).await?;
+    match current == *topic {
         true => Ok(()),
         false => Err(Failure::refused(format!("{} was changed or replaced meanwhile: run this again", topic.name))),
     }
@@ -181,10 +184,11 @@ async fn look_up(admin: &Admin, name: &str) -> Result<(ClusterStatus, TopicInfo)
     if name == corduroy_log::CLUSTER_TOPIC {
         return Err(Failure::refused(format!("{name} holds the metadata of the cluster, and cannot be changed")));
     }
+
     let cluster = admin.cluster().await?;
     let topic = match cluster.topics.iter().find(|topic| topic.name == name) {
         Some(topic) => topic.clone(),
-        // This waits for nodes that are starting.
+        // `find` waits for nodes that are starting.
         None => find(admin, name).await?,
     };
     Ok((cluster, topic))
@@ -194,7 +198,8 @@ async fn alter(
     out: &mut Output,
     admin: &Admin,
     name: &str,
-    (replication, retain): (Option<u32>, Option<Retention>),
+    replication: Option<u32>,
+    retain: Option<Retention>,
     format: Format,
 ) -> Result<(), Failure> {
     let mut altered = None;
@@ -209,6 +214,7 @@ async fn alter(
         let more = if retain.bytes.is_none() { "" } else { ". Up to twice that is on disk" };
         lines.push(format!("{name} {}{more}", retention::show(topic.retention, topic.partitions)));
     }
+
     match format {
         Format::Json => out.json(&altered.as_ref().map(topic_json)),
         Format::Text => out.line(&lines.join("\n")),
@@ -228,17 +234,18 @@ async fn list(out: &mut Output, admin: &Admin, format: Format) -> Result<(), Fai
             out.hint("no topics yet; try `corduroy topics create orders --partitions 4`")
         }
         Format::Text => {
-            let rows = topics.iter().map(|t| {
-                vec![
-                    t.name.clone(),
-                    t.partitions.to_string(),
-                    t.replication.to_string(),
-                    retention::show_limits(t.retention),
-                ]
-            });
-            out.line(&table(&["topic", "partitions", "replication", "retention"], rows))
+            out.line(&table(&["topic", "partitions", "replication", "retention"], topics.iter().map(topic_row)))
         }
     }
+}
+
+fn topic_row(topic: &TopicInfo) -> Vec<String> {
+    vec![
+        topic.name.clone(),
+        topic.partitions.to_string(),
+        topic.replication.to_string(),
+        retention::show_limits(topic.retention),
+    ]
 }
 
 async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -> Result<(), Failure> {
@@ -260,40 +267,47 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
             None => return Err(Failure::refused(format!("no topic named {name:?}"))),
         },
     };
+
     match format {
         Format::Json => {
-            let row = |partition: &PartitionView| {
-                let mut row = json!(Partition::from(partition));
-                row["bytes"] = json!(partition.bytes);
-                row["stateBytes"] = json!(partition.state_bytes);
-                row["retentionDelay"] = json!(partition.retention_delay);
-                row
-            };
-            let rows: Vec<_> = partitions.into_iter().map(row).collect();
+            let rows: Vec<_> = partitions.into_iter().map(partition_json).collect();
             let mut described = topic_json(&topic);
             described["partitions"] = json!(rows);
             out.json(&described)
         }
-        Format::Text => {
-            out.line(&summary(&topic))?;
-            out.line(&partitions_table(partitions.iter().copied()))?;
-            let bytes = partitions.iter().map(|partition| partition.bytes).sum();
-            let index = if topic.key_index { ", with its key index" } else { "" };
-            let is_trimmed = partitions.iter().any(|partition| partition.start_offset > 0);
-            let deleted = if is_trimmed { " (with deleted records that are still on disk)" } else { "" };
-            out.line(&format!("size of one replica{index}: {}{deleted}", show_size(bytes)))?;
-            if topic.service.as_deref() == Some(name) {
-                let state = show_size(partitions.iter().map(|partition| partition.state_bytes).sum());
-                out.line(&format!(
-                    "copies of its state on one node: {state}. They shrink only when the service deletes aggregates"
-                ))?;
-            }
-            partitions.iter().try_for_each(|PartitionView { partition, retention_delay, .. }| match retention_delay {
-                Some(reason) => out.line(&format!("{name}/{partition} cannot delete more: {reason}")),
-                None => Ok(()),
-            })
-        }
+        Format::Text => print_description(out, &topic, &partitions),
     }
+}
+
+fn print_description(out: &mut Output, topic: &TopicInfo, partitions: &[&PartitionView]) -> Result<(), Failure> {
+    let name = topic.name.as_str();
+    out.line(&summary(topic))?;
+    out.line(&partitions_table(partitions.iter().copied()))?;
+
+    let bytes = partitions.iter().map(|partition| partition.bytes).sum();
+    let index = if topic.key_index { ", with its key index" } else { "" };
+    let is_trimmed = partitions.iter().any(|partition| partition.start_offset > 0);
+    let deleted = if is_trimmed { " (with deleted records that are still on disk)" } else { "" };
+    out.line(&format!("size of one replica{index}: {}{deleted}", show_size(bytes)))?;
+    if topic.service.as_deref() == Some(name) {
+        let state = show_size(partitions.iter().map(|partition| partition.state_bytes).sum());
+        out.line(&format!(
+            "copies of its state on one node: {state}. They shrink only when the service deletes aggregates"
+        ))?;
+    }
+
+    partitions.iter().try_for_each(|PartitionView { partition, retention_delay, .. }| match retention_delay {
+        Some(reason) => out.line(&format!("{name}/{partition} cannot delete more: {reason}")),
+        None => Ok(()),
+    })
+}
+
+fn partition_json(partition: &PartitionView) -> serde_json::Value {
+    let mut row = json!(Partition::from(partition));
+    row["bytes"] = json!(partition.bytes);
+    row["stateBytes"] = json!(partition.state_bytes);
+    row["retentionDelay"] = json!(partition.retention_delay);
+    row
 }
 
 fn topic_json(topic: &TopicInfo) -> serde_json::Value {

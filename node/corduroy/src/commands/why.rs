@@ -69,7 +69,13 @@ struct Event {
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let since = args.since.map(|time| humantime::format_rfc3339(time.max(UNIX_EPOCH)).to_string());
-    let check = |story: &Value| match story["steps"].get(0) {
+    let request = Request::get("/_corduroy/why").at(&args.key).query([("since", since)]).check(check_found);
+    request::run(&args.http, &request, format, text)
+}
+
+/// Fails if the search has found no step.
+fn check_found(story: &Value) -> Result<(), Failure> {
+    match story["steps"].get(0) {
         Some(_) => Ok(()),
         None if story["gaps"].get(0).is_some() => {
             Err(Failure::refused("no step with this key was found, but the search is incomplete"))
@@ -77,13 +83,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         None => Err(Failure::refused(
             "no step has this key, idempotency key or trace id, in the records that are kept and not before --since",
         )),
-    };
-    request::run(
-        &args.http,
-        &Request::get("/_corduroy/why").at(&args.key).query([("since", since)]).check(check),
-        format,
-        text,
-    )
+    }
 }
 
 fn text(story: &Value) -> String {
@@ -96,6 +96,7 @@ fn text(story: &Value) -> String {
             let trace = step.trace_id.as_ref().map(|id| format!(", trace {id}")).unwrap_or_default();
             lines.push(format!("{}{}  {}{trace}", if at == 0 { "" } else { "\n" }, step.at, field(&step.cause)));
         }
+
         let next = steps[at + 1..].iter().find(|later| later.depth <= step.depth);
         branches.truncate(step.depth.saturating_sub(1));
         let mut tree: String =
@@ -105,9 +106,11 @@ fn text(story: &Value) -> String {
             tree += if has_sibling { "├ " } else { "└ " };
             branches.push(has_sibling);
         }
+
         let after = format!("+{}", show_seconds(step.after_seconds.max(0.0)));
         lines.push(format!("{after:>9}  {tree}{}", field(&describe(step))));
     }
+
     lines.extend(gaps.iter().map(|gap| format!("incomplete: {gap}")));
     lines.join("\n")
 }
@@ -117,8 +120,9 @@ fn describe(Step { service, key, cause, from_source, events, results, depth, .. 
         |Event { offset, event }: &Event| if event.is_empty() { format!("event {offset}") } else { event.clone() };
     let events = Some(events.iter().map(name).collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty());
     let all: Vec<String> = events.into_iter().chain(results.iter().cloned()).collect();
+
     let key = key.as_ref().map(|key| format!("/{key}")).unwrap_or_default();
-    // The tree shows which event it has read.
+    // For a step that an event has caused, the tree shows that event already.
     let cause = if *depth == 0 || *from_source { String::new() } else { format!(" ({cause})") };
     format!("{service}{key}{cause}: {}", if all.is_empty() { "no change".to_owned() } else { all.join("; ") })
 }

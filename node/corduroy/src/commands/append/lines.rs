@@ -1,5 +1,8 @@
 //! Reads records in chunks, as soon as they are available.
-use crate::{exit::Failure, records};
+use crate::{
+    exit::Failure,
+    records::{self, InputRecord},
+};
 use bytes::Bytes;
 use corduroy_client::NewRecord;
 use std::{
@@ -26,18 +29,17 @@ pub(super) enum InputFormat {
     Json,
 }
 
-/// A record, and the partition that it must go to.
-pub(super) type Line = (NewRecord, Option<u32>);
-
 impl InputFormat {
-    fn record(self, line: Bytes, partitions: Option<u32>) -> Result<Line, String> {
+    /// Parses a line. The record has a partition only if `partitions` is given, and must then go to that partition.
+    fn record(self, line: Bytes, partitions: Option<u32>) -> Result<InputRecord, String> {
         if self == InputFormat::Lines {
-            return Ok((NewRecord::new(line), None));
+            return Ok(InputRecord { record: NewRecord::new(line), partition: None });
         }
-        let (record, partition) = records::parse(&line).map_err(|error| format!("is not a record in JSON: {error}"))?;
+
+        let parsed = records::parse(&line).map_err(|error| format!("is not a record in JSON: {error}"))?;
         match partitions {
-            None => Ok((record, None)),
-            Some(count) if partition.is_some_and(|partition| partition < count) => Ok((record, partition)),
+            None => Ok(InputRecord { partition: None, ..parsed }),
+            Some(count) if parsed.partition.is_some_and(|partition| partition < count) => Ok(parsed),
             Some(count) => Err(format!("names no partition of the topic, which has {count}")),
         }
     }
@@ -48,7 +50,7 @@ impl InputFormat {
 pub(super) struct Chunk {
     /// Number of the first line, from 0.
     pub(super) first_line: u64,
-    pub(super) records: Vec<Line>,
+    pub(super) records: Vec<InputRecord>,
 }
 
 /// Opens the input; `-` is standard input.
@@ -80,6 +82,7 @@ pub(super) fn read(
             if !chunk.records.is_empty() && chunks.blocking_send(Ok(chunk)).is_err() {
                 return;
             }
+
             match filled {
                 Ok(true) => {}
                 Ok(false) => return,
@@ -98,7 +101,7 @@ pub(super) fn read(
 /// Adds the records of the next lines, at least one. Returns whether more lines may follow. An error continues the
 /// sentence "line 7 ...".
 fn fill(
-    records: &mut Vec<Line>,
+    records: &mut Vec<InputRecord>,
     input: &mut BufReader<impl Read>,
     format: InputFormat,
     partitions: Option<u32>,
@@ -109,6 +112,7 @@ fn fill(
         if format == InputFormat::Json && line.is_empty() && input.fill_buf().is_ok_and(<[u8]>::is_empty) {
             break;
         }
+
         bytes += line.len();
         records.push(format.record(line, partitions)?);
         if bytes >= CHUNK_BYTES || records.len() >= CHUNK_LINES || !input.buffer().contains(&b'\n') {
@@ -126,6 +130,7 @@ fn next_line(input: &mut BufReader<impl Read>) -> Result<Option<Bytes>, String> 
     if read == 0 {
         return Ok(None);
     }
+
     if line.ends_with(b"\n") {
         line.pop();
         if line.ends_with(b"\r") {
@@ -149,7 +154,7 @@ mod tests {
             match chunk {
                 Ok(chunk) => {
                     assert_eq!(chunk.first_line, values.len() as u64);
-                    values.extend(chunk.records.into_iter().map(|(record, _)| record.value));
+                    values.extend(chunk.records.into_iter().map(|input| input.record.value));
                 }
                 Err(failure) => return (values, Some(failure.to_string())),
             }

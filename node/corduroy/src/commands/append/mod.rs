@@ -19,6 +19,7 @@ use crate::{
     connect::GrpcArgs,
     exit::{self, Failure},
     output::{Format, Output},
+    records::InputRecord,
 };
 use bytes::Bytes;
 use corduroy_client::{Ack, Client, Delivery, Error, NewRecord, Producer, partition_for_key};
@@ -101,16 +102,19 @@ async fn append(args: Args, format: Format) -> Result<(), Failure> {
     if args.keep_partitions && args.input != InputFormat::Json {
         return Err(Failure::usage("--keep-partitions needs --input json"));
     }
+
     let input = lines::open(&args.file)?;
     let client = args.grpc.client().await?;
     let router = LineRouter::new(&client, &args).await?;
     let chunks = lines::read(input, args.input, args.keep_partitions.then_some(router.producers.len() as u32));
+
     let (sent, answers) = mpsc::channel(MAX_IN_FLIGHT);
     let failed = Notify::new();
     let key = args.key.map(Bytes::from);
     let (read, (report, printed)) =
         tokio::join!(send(chunks, &router, key, sent, &failed), print(answers, format, &failed));
-    // A failed append is more important than an error in reading the input, and that more than one in printing.
+
+    // Report the most important error: a failed append, then an unreadable input, then a failed output.
     report.into_result()?;
     read?;
     printed.map_err(|error| Failure::refused(format!("all lines were appended, but not all offsets printed: {error}")))
@@ -161,15 +165,17 @@ async fn send(
                 None => return Ok(()),
             },
         };
+
         let mut records: Vec<Vec<NewRecord>> = router.producers.iter().map(|_| Vec::new()).collect();
         let mut batch_of_line = Vec::with_capacity(chunk.records.len());
-        for (line, (record, partition)) in (chunk.first_line..).zip(chunk.records) {
+        for (line, InputRecord { record, partition }) in (chunk.first_line..).zip(chunk.records) {
             let record = NewRecord { key: key.clone().or(record.key), ..record };
             let batch =
                 partition.map_or_else(|| router.producer_of(line, record.key.as_deref()), |named| named as usize);
             batch_of_line.push(batch);
             records[batch].push(record);
         }
+
         let mut batches = Vec::with_capacity(records.len());
         for (producer, records) in router.producers.iter().zip(records) {
             batches.push(match records.is_empty() {
@@ -177,6 +183,7 @@ async fn send(
                 false => Some(producer.send_batch(records).await),
             });
         }
+
         // Cannot fail: `print` receives until the sender is dropped.
         let _ = sent.send(PendingChunk { first_line: chunk.first_line, batch_of_line, batches }).await;
     }
@@ -193,6 +200,7 @@ async fn print(
     let mut printed = Ok(());
     let mut progress = Progress::new();
     let mut report = FailureReport::default();
+
     loop {
         let next = match answers.try_recv() {
             Ok(next) => Some(next),
@@ -203,6 +211,7 @@ async fn print(
             }
         };
         let Some(PendingChunk { first_line, batch_of_line, batches }) = next else { break };
+
         let mut outcomes = Vec::with_capacity(batches.len());
         for batch in batches {
             outcomes.push(match batch {
@@ -211,6 +220,7 @@ async fn print(
                 None => None,
             });
         }
+
         let mut taken = vec![0; outcomes.len()];
         for (line, batch) in (first_line..).zip(batch_of_line) {
             match outcomes[batch].as_ref().expect("the batch holds this line") {
@@ -227,6 +237,7 @@ async fn print(
             taken[batch] += 1;
         }
     }
+
     progress.finish();
     (report, printed.and_then(|()| out.flush()))
 }
@@ -259,6 +270,7 @@ impl FailureReport {
             }
             _ => (&mut self.refused, &mut self.first_refusal),
         };
+
         lines.add(line + 1, partition);
         // `PrecedingFailed` only refers to an earlier failure. Prefer an error that has a cause.
         match first {
@@ -267,24 +279,28 @@ impl FailureReport {
         }
     }
 
-    fn into_result(self) -> Result<(), Failure> {
+    fn describe_refusal(&self, error: &Error) -> String {
         // The conversion to `Failure` adds advice, such as to free some disk space.
-        let refused =
-            |error: &Error| format!("not appended: {}: {}", self.refused.show(), Failure::from(error.clone()));
+        format!("not appended: {}: {}", self.refused.show(), Failure::from(error.clone()))
+    }
+
+    fn into_result(self) -> Result<(), Failure> {
         // The rest of the input was not read, so its lines are in no list.
         let rest = match self.last_possible {
             0 => "No line was appended".to_owned(),
             last => format!("No line after line {last} was appended"),
         };
+
         match (&self.first_unknown, &self.first_refusal) {
             (None, None) => Ok(()),
-            (None, Some(error)) => {
-                Err(Failure::new(Failure::from(error.clone()).code(), format!("{}. {rest}", refused(error))))
-            }
+            (None, Some(error)) => Err(Failure::new(
+                Failure::from(error.clone()).code(),
+                format!("{}. {rest}", self.describe_refusal(error)),
+            )),
             (Some(unknown), refusal) => {
                 let mut text = format!("unknown whether appended: {}: {unknown}", self.unknown.show());
                 if let Some(refusal) = refusal {
-                    text = format!("{text}; {}", refused(refusal));
+                    text = format!("{text}; {}", self.describe_refusal(refusal));
                 }
                 Err(Failure::new(exit::UNKNOWN_OUTCOME, format!("{text}. {rest}")))
             }
@@ -292,7 +308,7 @@ impl FailureReport {
     }
 }
 
-/// Numbers of lines. Among the lines of one partition they are consecutive, because it takes none after a failure.
+/// Numbers of failed lines. Within one partition they are consecutive, because a partition accepts no line after a failure.
 #[derive(Default)]
 struct LineSet {
     ranges: Vec<RangeInclusive<u64>>,
@@ -314,25 +330,29 @@ impl LineSet {
         if self.ranges.len() <= MAX_RANGES {
             return lines_of(&self.ranges);
         }
-        let show = |(partition, span)| {
+
+        let spans = self.by_partition.iter().map(|(partition, span)| {
             format!("all records for partition {partition} in {}", lines_of(std::slice::from_ref(span)))
-        };
-        self.by_partition.iter().map(show).collect::<Vec<_>>().join(", ")
+        });
+        spans.collect::<Vec<_>>().join(", ")
     }
 }
 
 /// Formats line numbers: `line 3`, `lines 3-7, 9`.
 fn lines_of(ranges: &[RangeInclusive<u64>]) -> String {
-    let one = |range: &RangeInclusive<u64>| match range.start() == range.end() {
-        true => range.start().to_string(),
-        false => format!("{}-{}", range.start(), range.end()),
-    };
-    let shown: Vec<String> = ranges.iter().map(one).collect();
+    let shown: Vec<String> = ranges.iter().map(show_range).collect();
     let word = match ranges {
         [only] if only.start() == only.end() => "line",
         _ => "lines",
     };
     format!("{word} {}", shown.join(", "))
+}
+
+fn show_range(range: &RangeInclusive<u64>) -> String {
+    match range.start() == range.end() {
+        true => range.start().to_string(),
+        false => format!("{}-{}", range.start(), range.end()),
+    }
 }
 
 #[cfg(test)]

@@ -38,6 +38,7 @@ impl Progress {
         if !self.records.is_multiple_of(CLOCK_INTERVAL) || self.started.elapsed() < QUIET {
             return;
         }
+
         match &self.bar {
             Some(bar) => bar.set_position(self.records),
             None if self.printed_at.elapsed() >= LINE_INTERVAL && !io::stderr().is_terminal() => {

@@ -7,7 +7,7 @@ use std::{net::SocketAddr, path::Path};
 pub(crate) const KEEP: &str =
     "  Keep this directory, and let a new node take its place. The others refuse it if they need the old one:";
 
-/// The same for the only node of a cluster.
+/// First line of the advice for the only node of a cluster.
 const RESTORE: &str = "  Keep this directory. No other node has its data, so restore a backup, or what is left of it:";
 
 /// Whether a node that halted with this exit code cannot continue with its data.
@@ -17,7 +17,7 @@ pub(crate) fn is_needed(exit_code: i32) -> bool {
 
 /// Two lines: what to do, and the command for it. `file`: the configuration file of the node.
 pub(super) fn advice(file: Option<&Path>, config: &NodeConfig) -> String {
-    let (log, listen) = (&config.log, &config.listen);
+    let NodeConfig { log, listen, .. } = config;
     let (own, others): (Vec<_>, Vec<_>) = log.nodes.iter().partition(|node| node.id == log.node);
     let contacts = match &config.join {
         Some(join) => join.contacts.join(","),
@@ -27,7 +27,7 @@ pub(super) fn advice(file: Option<&Path>, config: &NodeConfig) -> String {
         return format!("{RESTORE}\n    {} help restore", program_name());
     }
 
-    // Unknown if a node chooses it when it joins.
+    // The peer address is unknown if the node chooses it when it joins.
     let address = own.first().map(|node| node.peer.clone()).filter(|address| !address.is_empty());
     let mut flags = Vec::new();
     let mut add = |flag: &str, value: String| flags.push(format!("--{flag} {value}"));
@@ -38,6 +38,7 @@ pub(super) fn advice(file: Option<&Path>, config: &NodeConfig) -> String {
     if let Some(address) = &address {
         add("address", address.clone());
     }
+
     for (name, listening, usual) in [
         ("http", listen.http, HTTP_PORT),
         ("grpc", listen.grpc, GRPC_PORT),
@@ -49,6 +50,7 @@ pub(super) fn advice(file: Option<&Path>, config: &NodeConfig) -> String {
             add(&format!("listen-{name}"), listening.to_string());
         }
     }
+
     if !log.services.is_empty() {
         add("services", log.services.join(","));
     }
@@ -58,6 +60,7 @@ pub(super) fn advice(file: Option<&Path>, config: &NodeConfig) -> String {
         Some(key) => add("cluster-key", key.path.display().to_string()),
         None => add("insecure-dev --cluster-id", log.cluster.to_string()),
     }
+
     format!("{KEEP}\n    mv {dir} {dir}.damaged && {} node {}", program_name(), flags.join(" "))
 }
 

@@ -13,11 +13,13 @@ impl Reader {
         for &partition in partitions {
             let bounds = self.bounds(partition).await?;
             let mut next = self.begin(partition, bounds).await?;
+
             // Sends a request even if the partition is empty, so that a missing key index is reported.
             while !sink.is_full() {
                 let page = self.client.read_key(&self.topic, partition, key.as_bytes(), next, &self.options).await?;
                 let wanted = page.records.partition_point(|record| record.offset < bounds.end);
                 sink.take(partition, &page.records[..wanted])?;
+
                 if page.next >= bounds.end {
                     break;
                 }

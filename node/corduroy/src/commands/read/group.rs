@@ -25,6 +25,7 @@ impl Reader {
                 ));
             }
         };
+
         let mut member = self.client.group(group).topic(&self.topic).start_at(start).join().await?;
         let mut signals = Signals::listen()?;
         let mut reported = None;
@@ -38,6 +39,7 @@ impl Reader {
                     self.topic
                 );
             }
+
             let max = sink.left.unwrap_or(MAX_RECORDS).min(MAX_RECORDS) as usize;
             let next = tokio::select! {
                 next = timeout(REPORT_INTERVAL, member.next_up_to(max)) => next,
@@ -60,6 +62,7 @@ impl Reader {
                 Err(_) => {}
             }
         }
+
         tokio::select! {
             closed = member.close() => Ok(closed?),
             () = signals.next() => Err(Failure::new(crate::exit::INTERRUPTED, "interrupted: the last records may be read again")),

@@ -7,7 +7,7 @@ use crate::{
     },
     exit::{FAILED, Failure, UNREACHABLE},
 };
-use corduroy_client::{Admin, ClusterStatus, ServiceView};
+use corduroy_client::{Admin, ClusterStatus, NodeView, ServiceView};
 use corduroy_runtime::status::{ClusterReport, Finding};
 use humantime::format_duration;
 use std::{
@@ -22,11 +22,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SETTLED_FOR: Duration = Duration::from_millis(500);
 /// Number of partitions without a leader that are named.
 const MAX_LEADERLESS: usize = 5;
+/// The advice while partitions move.
+const MOVES: &str = "`corduroy members` shows the progress";
 
 /// Waits until every node is ready and has space, every partition has a leader, nothing moves, and no link is broken.
 ///
 /// # Errors
-/// The reasons why it is not so after `limit`; or the cluster refuses the request.
+/// The cluster has not settled within `limit`, or it refuses the request.
 pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Result<(), Failure> {
     let start = Instant::now();
     let mut settled = None;
@@ -48,6 +50,7 @@ pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Res
             Err(error) if error.is_retryable() => (UNREACHABLE, vec![error.to_string()]),
             Err(error) => return Err(error.into()),
         };
+
         match reasons.split_first() {
             None => progress.show("the cluster is ready; checking that it stays ready"),
             Some((first, others)) => {
@@ -56,6 +59,7 @@ pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Res
                 progress.show(&format!("waiting: {first}{more}"));
             }
         }
+
         if let Some(limit) = limit.filter(|limit| start.elapsed() >= *limit) {
             let why = if reasons.is_empty() { "it has just settled".to_owned() } else { reasons.join("\n  ") };
             let text = format!("the cluster has not settled within {}:\n  {why}", format_duration(limit));
@@ -65,7 +69,7 @@ pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Res
     }
 }
 
-/// With one of these, a restart of the node in between would stop the cluster.
+/// Describes the broken links. Their traffic goes through a third node, so a restart of that node would stop the cluster.
 async fn broken_links(admin: &Admin) -> Vec<String> {
     match ClusterReport::collect(admin).await {
         Ok(report) => report.diagnostics.link_warnings().into_iter().map(|link| link.text).collect(),
@@ -78,52 +82,62 @@ fn reasons(cluster: &ClusterStatus) -> Vec<String> {
     problems(cluster).into_iter().map(|problem| problem.text).collect()
 }
 
-/// The same, with advice.
+/// What keeps a cluster from being settled, with advice.
 pub(super) fn problems(cluster: &ClusterStatus) -> Vec<Finding> {
-    const MOVES: &str = "`corduroy members` shows the progress";
-    let mut problems = Vec::new();
-    for node in &cluster.nodes {
-        let id = node.id;
-        let (text, advice) = match (&*node.state, node.replaced_by) {
-            (_, Some(successor)) => (format!("node {successor} takes the place of node {id}"), MOVES),
-            ("leaving", None) => (format!("node {id} is being emptied"), MOVES),
-            _ if node.pid.is_none() => (
-                format!("node {id} does not answer"),
-                "start it; its log says why it has stopped. If it is lost for good, see `corduroy help members remove`",
-            ),
-            _ if !node.ready && node.waiting_for.is_empty() => (format!("node {id} is not ready"), "read its log"),
-            _ if has_low_disk(node) => (
-                format!(
-                    "node {id} refuses appends: its disk is {}",
-                    node.disk.as_ref().map_or("low", |disk| &disk.space)
-                ),
-                "enlarge the disk, or set a retention. `corduroy disks` shows what takes the space",
-            ),
-            _ => continue,
-        };
-        problems.push(Finding::new(text, advice));
-    }
-    // The advice for each group follows its last line.
-    let mut add = |lines: Vec<String>, advice: &str| {
-        let last = lines.len().saturating_sub(1);
-        problems.extend(
-            lines.into_iter().enumerate().map(|(at, line)| Finding::new(line, if at == last { advice } else { "" })),
-        );
+    let mut problems: Vec<Finding> = cluster.nodes.iter().filter_map(problem_of_node).collect();
+
+    let advice = "`corduroy members` shows which nodes run each service";
+    add_group(&mut problems, describe_shortages(&cluster.services), advice);
+    let advice = "`/readyz?verbose` on the HTTP port of a node lists all of its checks";
+    add_group(&mut problems, reasons_not_ready(&cluster.nodes), advice);
+    let advice = "start a majority of the replicas, which `corduroy status --all` lists";
+    add_group(&mut problems, describe_leaderless(cluster), advice);
+
+    let waiting = cluster.moves.iter().filter_map(|found| Some((found, found.waits_for.as_ref()?)));
+    let waiting = waiting.map(|(found, reason)| format!("{}/{} waits: {reason}", found.topic, found.partition));
+    add_group(&mut problems, describe_moves(cluster).into_iter().chain(waiting).collect(), MOVES);
+    problems
+}
+
+fn problem_of_node(node: &NodeView) -> Option<Finding> {
+    let id = node.id;
+    let (text, advice) = match (&*node.state, node.replaced_by) {
+        (_, Some(successor)) => (format!("node {successor} takes the place of node {id}"), MOVES),
+        ("leaving", None) => (format!("node {id} is being emptied"), MOVES),
+        _ if node.pid.is_none() => (
+            format!("node {id} does not answer"),
+            "start it; its log says why it has stopped. If it is lost for good, see `corduroy help members remove`",
+        ),
+        _ if !node.ready && node.waiting_for.is_empty() => (format!("node {id} is not ready"), "read its log"),
+        _ if has_low_disk(node) => (
+            format!("node {id} refuses appends: its disk is {}", node.disk.as_ref().map_or("low", |disk| &disk.space)),
+            "enlarge the disk, or set a retention. `corduroy disks` shows what takes the space",
+        ),
+        _ => return None,
     };
-    add(describe_shortages(&cluster.services), "`corduroy members` shows which nodes run each service");
-    add(reasons_not_ready(&cluster.nodes), "`/readyz?verbose` on the HTTP port of a node lists all of its checks");
+    Some(Finding::new(text, advice))
+}
+
+/// Adds problems of one kind. Their common advice follows the last line.
+fn add_group(problems: &mut Vec<Finding>, lines: Vec<String>, advice: &str) {
+    let last = lines.len().saturating_sub(1);
+    for (at, line) in lines.into_iter().enumerate() {
+        problems.push(Finding::new(line, if at == last { advice } else { "" }));
+    }
+}
+
+/// Names the first partitions without a leader, and counts the others.
+fn describe_leaderless(cluster: &ClusterStatus) -> Vec<String> {
     let mut leaderless = cluster.partitions.iter().filter(|partition| partition.leader.is_none());
     let named = leaderless.by_ref().take(MAX_LEADERLESS);
     let mut lines =
         Vec::from_iter(named.map(|partition| format!("{}/{} has no leader", partition.topic, partition.partition)));
-    lines.extend(
-        Some(leaderless.count()).filter(|more| *more > 0).map(|more| format!("{more} more partitions have no leader")),
-    );
-    add(lines, "start a majority of the replicas, which `corduroy status --all` lists");
-    let waiting = cluster.moves.iter().filter_map(|found| Some((found, found.waits_for.as_ref()?)));
-    let waiting = waiting.map(|(found, reason)| format!("{}/{} waits: {reason}", found.topic, found.partition));
-    add(describe_moves(cluster).into_iter().chain(waiting).collect(), MOVES);
-    problems
+
+    let more = leaderless.count();
+    if more > 0 {
+        lines.push(format!("{more} more partitions have no leader"));
+    }
+    lines
 }
 
 /// The services that have too few running nodes. Those with the same problem share a line.
@@ -140,6 +154,7 @@ fn describe_shortages(services: &[ServiceView]) -> Vec<String> {
         };
         problems.entry(problem).or_default().push(name);
     }
+
     let noun = |names: &[&str]| if names.len() == 1 { "service" } else { "services" };
     problems.iter().map(|(problem, names)| format!("{} {}: {problem}", noun(names), names.join(", "))).collect()
 }
@@ -147,7 +162,7 @@ fn describe_shortages(services: &[ServiceView]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corduroy_client::{DiskView, MoveView, NodeView, PartitionView};
+    use corduroy_client::{DiskView, MoveView, PartitionView};
 
     #[test]
     fn service_with_too_few_running_nodes_is_a_reason() {

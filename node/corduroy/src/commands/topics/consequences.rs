@@ -26,6 +26,7 @@ pub(super) fn of_change(
             topic.replication
         ));
     }
+
     let age = new.age.filter(|age| old.age.is_none_or(|old| *age < old));
     let bytes = new.bytes.filter(|bytes| old.bytes.is_none_or(|old| *bytes < old));
     let share = bytes.map(|bytes| show_size(bytes / u64::from(topic.partitions)));
@@ -37,6 +38,7 @@ pub(super) fn of_change(
     if limits.is_empty() {
         return sentences;
     }
+
     let deleted = |records| format!("{name} has {records}. Those {} are deleted at once", limits.join(" or "));
     sentences.extend(content(cluster, topic).map(deleted));
     if is_of_service(topic) {

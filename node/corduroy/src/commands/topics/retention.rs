@@ -8,7 +8,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetentionChange {
     pub(super) limits: Retention,
-    /// It begins with `all`, which removes the limits that the topic has.
+    /// The value begins with `all`, which removes the limits that the topic has.
     resets: bool,
 }
 
@@ -34,6 +34,7 @@ fn parse(text: &str) -> Result<Retention, String> {
                 "{limit:?} is ambiguous: write min for minutes, months for months, or MB for megabytes"
             ));
         }
+
         let is_repeated = if limit.ends_with(['B', 'b']) {
             // Sizes that do not fit are parsed as the maximum.
             let size =

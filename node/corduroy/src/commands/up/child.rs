@@ -101,6 +101,7 @@ impl Children {
         if self.running.is_empty() {
             return pending().await;
         }
+
         let exits = self
             .running
             .iter_mut()
@@ -144,7 +145,7 @@ fn start(layout: &Layout, member: &Member) -> std::io::Result<Child> {
     command.stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()
 }
 
-/// Makes the command of a node end when this process does, which must keep its standard input open. It gets a process group of its own,
+/// Makes a node end when this process does. The caller must keep the node's standard input open. The node gets its own process group,
 /// so that it does not see a Ctrl-C in the terminal.
 pub(crate) fn supervise(command: &mut std::process::Command) {
     command.arg("--exit-with-parent").stdin(Stdio::piped()).process_group(0);
@@ -186,19 +187,22 @@ impl NodeExit {
         if self.is_removed() {
             return format!("node {id} has left the cluster; {} may be deleted", layout.data_of(member).display());
         }
+
         // The newest file may have just been created.
         let mut logs = [layout.log_of(member), folder::previous_log_of(&layout.dir, self.id)].into_iter();
         let mut text = format!("node {id} {}", self.reason());
-        // Then the log says nothing about the reason.
+        // After SIGKILL, the log says nothing about the reason.
         let was_killed = self.status.and_then(|status| status.signal()) == Some(Signal::KILL.as_raw());
         if !was_killed && let Some((line, log)) = logs.find_map(|log| Some((last_line(&log)?, log))) {
             text += &format!("\n  last line of {}: {line}", log.display());
         }
+
         if replacement::is_needed(self.exit_code())
             && let Some(advice) = tail(&layout.log_of(member)).as_deref().and_then(replacement::advice_in)
         {
             return format!("{text}\n{advice}");
         }
+
         let program = super::program_name();
         let arguments = layout.arguments(member).join(OsStr::new(" "));
         text + &format!("\n  to start it again: {program} {}", arguments.display())

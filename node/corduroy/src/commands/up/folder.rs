@@ -76,6 +76,7 @@ pub(crate) fn addresses_in(dir: &Path) -> Option<Addresses> {
     let first = saved.nodes.first()?;
     let all = &saved.nodes.iter().map(|node| node.id).collect::<BTreeSet<_>>() | &numbers_of(dir, config_of);
     let members = &all - &numbers_of(dir, left_of);
+
     let of_members = |of| {
         let base = u64::from(first.base_port(of)?);
         Some(members.iter().map(|id| format!("127.0.0.1:{}", base.saturating_add(*id))).collect())
@@ -107,6 +108,7 @@ pub(super) fn load(dir: &Path) -> Result<Option<SavedCluster>, Failure> {
             ))),
         };
     }
+
     let unreadable = |error: &dyn Display| Failure::start(format!("cannot read {}: {error}", file.display()));
     let text = fs::read_to_string(&file).map_err(|error| unreadable(&error))?;
     let Some(program) = program_of(&text) else {
@@ -115,6 +117,7 @@ pub(super) fn load(dir: &Path) -> Result<Option<SavedCluster>, Failure> {
             file.display()
         )));
     };
+
     let saved: SavedCluster = Figment::from(Toml::string(&text)).extract().map_err(|error| unreadable(&error))?;
     let settings = text.split_once(SETTINGS).map_or(String::new(), |(_, settings)| settings.to_owned());
     Ok(Some(SavedCluster { settings, program: program.to_owned(), ..saved }))
@@ -141,6 +144,7 @@ pub(super) fn open_key(dir: &Path) -> Result<ClusterKey, Failure> {
     if file.exists() {
         return ClusterKey::load(&file).map_err(Failure::usage);
     }
+
     let key = ClusterKey::generate(Uuid::now_v7().into_bytes());
     key.create(&file).map_err(|error| Failure::start(format!("cannot create {}: {error}", file.display())))?;
     Ok(key)
@@ -204,6 +208,7 @@ pub(super) fn lock(dir: &Path) -> Result<Box<dyn DiskLock>, Failure> {
              `chmod 700 {dir}`"
         )));
     }
+
     disk.lock(&dir.join(LOCK)).map_err(failed)
 }
 
@@ -263,12 +268,13 @@ pub(super) fn delete_cluster(dir: &Path) -> io::Result<()> {
 
 /// The files and directories of a cluster, except [`FILE`] and the lock file of `corduroy up`.
 fn own_entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let is_own = |path: &Path| {
-        let of_node = [data_of, log_of, previous_log_of, config_of, left_of];
-        let others = [dir.join(NEW_FILE), key_of(dir), credentials_of(dir)];
-        number_of(path).is_some_and(|id| of_node.iter().any(|own| own(dir, id) == path))
-            || others.iter().any(|own| own == path)
-    };
     let paths: Vec<PathBuf> = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
-    Ok(paths.into_iter().filter(|path| is_own(path)).collect())
+    Ok(paths.into_iter().filter(|path| is_own(dir, path)).collect())
+}
+
+fn is_own(dir: &Path, path: &Path) -> bool {
+    let of_node = [data_of, log_of, previous_log_of, config_of, left_of];
+    let others = [dir.join(NEW_FILE), key_of(dir), credentials_of(dir)];
+    number_of(path).is_some_and(|id| of_node.iter().any(|own| own(dir, id) == path))
+        || others.iter().any(|own| own == path)
 }

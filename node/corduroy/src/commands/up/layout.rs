@@ -56,30 +56,44 @@ impl Member {
     pub(super) fn http(&self) -> String {
         address(self.http)
     }
+
     pub(super) fn grpc(&self) -> String {
         address(self.grpc)
     }
+
     pub(super) fn peer(&self) -> String {
         address(self.peer)
     }
+
     pub(super) fn admin(&self) -> String {
         address(self.admin)
     }
+
     pub(super) fn kafka(&self) -> Option<String> {
         self.kafka.map(address)
     }
 
-    /// (port, purpose, flag that changes it).
-    fn ports(&self) -> impl Iterator<Item = (u16, &'static str, &'static str)> {
+    fn ports(&self) -> impl Iterator<Item = Port> {
+        let node = self.id;
         [
-            (self.http, "HTTP", "--http-port"),
-            (self.grpc, "gRPC", "--grpc-port"),
-            (self.peer, "other nodes", "--peer-port"),
-            (self.admin, "admin", "--admin-port"),
+            Port { number: self.http, purpose: "HTTP", flag: "--http-port", node },
+            Port { number: self.grpc, purpose: "gRPC", flag: "--grpc-port", node },
+            Port { number: self.peer, purpose: "other nodes", flag: "--peer-port", node },
+            Port { number: self.admin, purpose: "admin", flag: "--admin-port", node },
         ]
         .into_iter()
-        .chain(self.kafka.map(|port| (port, "Kafka", "--kafka-port")))
+        .chain(self.kafka.map(|number| Port { number, purpose: "Kafka", flag: "--kafka-port", node }))
     }
+}
+
+/// A port of a node. Ports are ordered by number first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Port {
+    number: u16,
+    purpose: &'static str,
+    /// The flag that changes the port.
+    flag: &'static str,
+    node: u64,
 }
 
 fn address(port: u16) -> String {
@@ -94,6 +108,7 @@ impl Layout {
         let args = &with_saved_ports(args, saved.as_ref());
         let created = nodes::create(args)?;
         check_distinct_ports(&created)?;
+
         let lock = lock(&args.data)?;
         let _nodes = lock_nodes(&args.data)?;
         if !args.fresh {
@@ -102,6 +117,7 @@ impl Layout {
         } else if saved.is_some() && !args.yes {
             confirm(&format!("--fresh deletes the cluster in {} with all its records", args.data.display()))?;
         }
+
         let settings = saved.as_ref().map_or(String::new(), |saved| saved.settings.clone());
         let (cluster, Nodes { first, members }) = match saved.filter(|_| !args.fresh) {
             Some(saved) => (Some(saved.cluster_id.clone()), nodes::resume(args, &saved)?),
@@ -109,11 +125,13 @@ impl Layout {
         };
         check_distinct_ports(&members)?;
         check_unused_ports(&members)?;
+
         if args.fresh {
             delete_cluster(&args.data).map_err(|error| {
                 Failure::start(format!("cannot delete the cluster in {}: {error}", args.data.display()))
             })?;
         }
+
         let is_secure = args.secure || key_of(&args.data).exists();
         let key = is_secure.then(|| open_key(&args.data)).transpose()?;
         let cluster = cluster_id(key.as_ref(), cluster);
@@ -211,6 +229,7 @@ impl Layout {
         let file = self.file_of(member).into_os_string();
         let data = self.data_of(member).into_os_string();
         let id = member.id.to_string().into();
+
         let mut arguments: Vec<OsString> = vec!["node".into(), "--config".into(), file];
         if !member.joins {
             arguments.extend(["--id".into(), id]);
@@ -233,6 +252,7 @@ impl Layout {
             Some(file) => format!(" --credentials {}", file.display()),
             None => " --credentials none".to_owned(),
         };
+
         let is_found = |member: &Member| match folder::addresses_in(Path::new(super::DIR)) {
             Some(here) => [here.grpc, here.admin].concat().contains(&of(member)),
             None => member.id <= 3 && of(member) == address(base + member.id as u16),
@@ -241,6 +261,7 @@ impl Layout {
         if own.is_some() || self.members.first().is_some_and(is_found) {
             return credentials;
         }
+
         let addresses: Vec<String> = self.members.iter().map(of).collect();
         format!("{credentials} {flag} {}", addresses.join(","))
     }
@@ -264,6 +285,7 @@ impl Layout {
             // The only node that is left has joined long ago, and asks nobody. But the list must not be empty.
             contacts.push(own.peer());
         }
+
         let services = own.services.as_ref().map_or(String::new(), |services| format!("services = {services:?}\n"));
         let own_settings = format!("join = {contacts:?}\naddress = {:?}\n{services}", own.peer());
         // The list of nodes says which services the others run.
@@ -290,7 +312,7 @@ fn with_saved_ports(args: &Args, saved: Option<&SavedCluster>) -> Args {
     }
 }
 
-/// Fails if the cluster is that of another program, which has other services.
+/// Fails if the cluster belongs to another program, which has other services.
 fn check_program(args: &Args, saved: Option<&SavedCluster>) -> Result<(), Failure> {
     let Some(other) = saved.map(|saved| &saved.program).filter(|other| *other != program::name()) else {
         return Ok(());
@@ -322,10 +344,13 @@ fn cluster_toml(cluster: &str, settings: &str, members: &[Member]) -> String {
          cluster_id = {cluster:?}\n{settings}"
     );
     for member in members {
-        let (peer, grpc, http, admin) = (member.peer(), member.grpc(), member.http(), member.admin());
         text += &format!(
-            "\n[[nodes]]\nid = {}\npeer = {peer:?}\ngrpc = {grpc:?}\nhttp = {http:?}\nadmin = {admin:?}\n",
-            member.id
+            "\n[[nodes]]\nid = {}\npeer = {:?}\ngrpc = {:?}\nhttp = {:?}\nadmin = {:?}\n",
+            member.id,
+            member.peer(),
+            member.grpc(),
+            member.http(),
+            member.admin()
         );
         if let Some(services) = &member.services {
             text += &format!("services = {services:?}\n");
@@ -336,19 +361,26 @@ fn cluster_toml(cluster: &str, settings: &str, members: &[Member]) -> String {
 
 /// The addresses on which a node listens.
 fn listen_toml(member: &Member) -> String {
-    let (http, grpc, peer, admin) = (member.http(), member.grpc(), member.peer(), member.admin());
-    format!("\n[listen]\nhttp = {http:?}\ngrpc = {grpc:?}\npeer = {peer:?}\nadmin = {admin:?}\n")
+    format!(
+        "\n[listen]\nhttp = {:?}\ngrpc = {:?}\npeer = {:?}\nadmin = {:?}\n",
+        member.http(),
+        member.grpc(),
+        member.peer(),
+        member.admin()
+    )
 }
 
 /// Fails if a port is assigned twice.
 fn check_distinct_ports(members: &[Member]) -> Result<(), Failure> {
-    let mut all: Vec<_> = members.iter().flat_map(|member| member.ports().map(|port| (port, member.id))).collect();
+    let mut all: Vec<Port> = members.iter().flat_map(Member::ports).collect();
     all.sort();
+
     for pair in all.windows(2) {
-        let [((port, one, flag), a), ((same, other, _), b)] = pair else { continue };
-        if port == same {
+        let [first, second] = pair else { continue };
+        if first.number == second.number {
             return Err(Failure::usage(format!(
-                "port {port} is assigned twice, to node {a} ({one}) and to node {b} ({other}): choose another {flag}"
+                "port {} is assigned twice, to node {} ({}) and to node {} ({}): choose another {}",
+                first.number, first.node, first.purpose, second.node, second.purpose, first.flag
             )));
         }
     }
@@ -360,10 +392,11 @@ fn check_unused_ports(members: &[Member]) -> Result<(), Failure> {
     let taken = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_err_and(|e| e.kind() == io::ErrorKind::AddrInUse);
     let busy: Vec<String> = members
         .iter()
-        .flat_map(|member| member.ports().map(|port| (member.id, port)))
-        .filter(|(_, (port, ..))| taken(*port))
-        .map(|(id, (port, purpose, flag))| format!("{port} (node {id}, {purpose}, {flag})"))
+        .flat_map(Member::ports)
+        .filter(|port| taken(port.number))
+        .map(|Port { number, purpose, flag, node }| format!("{number} (node {node}, {purpose}, {flag})"))
         .collect();
+
     match busy.as_slice() {
         [] => Ok(()),
         [one] => {

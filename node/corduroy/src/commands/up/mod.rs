@@ -19,7 +19,7 @@ pub(crate) mod wait;
 pub(crate) use folder::addresses_in;
 
 use self::{
-    child::Children,
+    child::{Children, NodeExit},
     layout::{Layout, Member},
 };
 use crate::{
@@ -32,7 +32,7 @@ use crate::{
 };
 use corduroy_client::Credentials;
 use corduroy_runtime::program;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::{
     collections::VecDeque,
     net::TcpStream,
@@ -131,11 +131,13 @@ fn prepare(args: &Args, app: &App) -> Result<Layout, Failure> {
     if args.kafka && !cfg!(feature = "kafka") {
         return Err(Failure::usage(crate::app::WITHOUT_KAFKA));
     }
+
     let node = app.with_default_settings();
     node.check()?.iter().for_each(|warning| eprintln!("warning: {warning}"));
     for services in nodes::create(args)?.into_iter().filter_map(|member| member.services) {
         node.services().check_selection(&services)?;
     }
+
     Layout::prepare(args)
 }
 
@@ -145,6 +147,7 @@ pub(super) fn run(args: Args, app: &App, format: Option<Format>) -> Result<(), F
     for variable in child::ignored_variables() {
         eprintln!("warning: {variable} is ignored: `{} up` sets it for each node", program::name());
     }
+
     block_on(async move {
         let signals = Signals::listen()?;
         let mut children = Children::spawn(&layout)?;
@@ -163,21 +166,16 @@ async fn run_cluster(
     format: Format,
 ) -> Result<(), Failure> {
     if format == Format::Text {
-        let security = match layout.key_file() {
-            Some(_) => "with encryption and sign-in",
-            None => "without security: everybody on this machine can use them. `corduroy up --secure` changes that",
-        };
-        eprintln!("starting {} nodes {}", layout.members.len(), program::in_hints(security));
-        if cfg!(debug_assertions) {
-            eprintln!("{DEVELOPMENT_BUILD}");
-        }
+        print_start(layout);
     }
+
     let running = AtomicUsize::new(layout.members.len());
     let admin = layout.admin(wait::STATUS_TIMEOUT)?;
     let ready = wait::until_ready(&admin, &running);
     tokio::pin!(ready);
     let mut is_ready = false;
     let mut newcomers: VecDeque<&Member> = layout.members.iter().filter(|m| layout.id_of(m).is_none()).collect();
+
     loop {
         tokio::select! {
             () = &mut ready, if !is_ready => {
@@ -194,34 +192,53 @@ async fn run_cluster(
             }
             node_exit = children.next_exit() => {
                 running.fetch_sub(1, Ordering::Relaxed);
-                let member = layout.member(node_exit.id);
-                if node_exit.is_removed() {
-                    layout.mark_left(member)?;
-                }
-                eprintln!("{}", node_exit.describe(layout));
-                if children.alive() == 0 {
-                    return Err(Failure::new(node_exit.exit_code(), "all nodes that `corduroy up` has started have ended"));
-                }
-                // Nodes that have not joined yet or have left do not count.
-                let is_voter = |member: &&Member| layout.id_of(member).is_some() && !layout.has_left(member);
-                let voters: Vec<&Member> = layout.members.iter().filter(is_voter).collect();
-                let all = voters.len();
-                let majority = voters.len() / 2 + 1;
-                // A node may have been started again by hand.
-                let is_alive = |member: &Member| children.pid(member.id).is_some() || TcpStream::connect(member.http()).is_ok();
-                let alive = voters.iter().filter(|member| is_alive(member)).count();
-                if alive >= majority {
-                    eprintln!("  the other nodes continue");
-                } else if is_ready {
-                    eprintln!("  {alive} of {all} nodes are running; the cluster needs {majority}");
-                } else {
-                    let why = "too few nodes are running for a majority; the cluster did not start";
-                    return Err(Failure::new(node_exit.exit_code(), why));
-                }
+                handle_exit(layout, children, &node_exit, is_ready)?;
             }
             () = signals.next() => return stop(layout, children, signals).await,
         }
     }
+}
+
+fn print_start(layout: &Layout) {
+    let security = match layout.key_file() {
+        Some(_) => "with encryption and sign-in",
+        None => "without security: everybody on this machine can use them. `corduroy up --secure` changes that",
+    };
+    eprintln!("starting {} nodes {}", layout.members.len(), program::in_hints(security));
+    if cfg!(debug_assertions) {
+        eprintln!("{DEVELOPMENT_BUILD}");
+    }
+}
+
+/// Reports the end of a node. Fails if it was the last one, or if the cluster has lost its majority before it was ready.
+fn handle_exit(layout: &Layout, children: &Children, node_exit: &NodeExit, is_ready: bool) -> Result<(), Failure> {
+    let member = layout.member(node_exit.id);
+    if node_exit.is_removed() {
+        layout.mark_left(member)?;
+    }
+    eprintln!("{}", node_exit.describe(layout));
+    if children.alive() == 0 {
+        return Err(Failure::new(node_exit.exit_code(), "all nodes that `corduroy up` has started have ended"));
+    }
+
+    // Nodes that have not joined yet or have left do not count.
+    let is_voter = |member: &&Member| layout.id_of(member).is_some() && !layout.has_left(member);
+    let voters: Vec<&Member> = layout.members.iter().filter(is_voter).collect();
+    let all = voters.len();
+    let majority = voters.len() / 2 + 1;
+    // A node may have been started again by hand.
+    let is_alive = |member: &Member| children.pid(member.id).is_some() || TcpStream::connect(member.http()).is_ok();
+    let alive = voters.iter().filter(|member| is_alive(member)).count();
+
+    if alive >= majority {
+        eprintln!("  the other nodes continue");
+    } else if is_ready {
+        eprintln!("  {alive} of {all} nodes are running; the cluster needs {majority}");
+    } else {
+        let why = "too few nodes are running for a majority; the cluster did not start";
+        return Err(Failure::new(node_exit.exit_code(), why));
+    }
+    Ok(())
 }
 
 /// Prints the process id, addresses and files of each node. Creates credentials for a cluster with `--secure`.
@@ -230,55 +247,71 @@ async fn announce(layout: &Layout, children: &Children, format: Format) -> Resul
         Some(_) => Some(own_credentials(layout).await?),
         None => None,
     };
+
     let mut out = Output::new();
-    let pid = |member: &Member| children.pid(member.id);
     match format {
         Format::Json => {
-            let node = |m: &Member| {
-                json!({
-                    "id": layout.id_of(m), "pid": pid(m),
-                    "http": m.http(), "grpc": m.grpc(), "peer": m.peer(), "admin": m.admin(), "kafka": m.kafka(),
-                    "data": layout.data_of(m).display().to_string(), "log": layout.log_of(m).display().to_string(),
-                })
-            };
-            let nodes: Vec<_> = layout.members.iter().map(node).collect();
+            let nodes: Vec<_> = layout.members.iter().map(|member| node_json(layout, children, member)).collect();
             let credentials = credentials.map(|_| layout.credentials_file().display().to_string());
             out.json(&json!({ "cluster": layout.cluster, "credentials": credentials, "nodes": nodes }))?;
         }
         Format::Text => {
-            out.line(&wait::nodes_table(layout, pid))?;
-            let found = default_credentials();
-            let grpc = layout.flags(found.as_deref(), "--grpc", 7000, Member::grpc);
-            let admin = layout.flags(found.as_deref(), "--admin", 7200, Member::admin);
-            let me = program_name();
+            out.line(&wait::nodes_table(layout, |member| children.pid(member.id)))?;
             out.line("")?;
-            let console = console_link::link(&layout.http_client(credentials.as_ref())?).await;
-            // The cluster runs, also if there is no link.
-            out.line(&format!("Console: {}", console.unwrap_or_else(|error| error.to_string())))?;
-            out.line(&format!("Routes:  http://{}/_corduroy/docs", layout.members[0].http()))?;
-            if let Some(brokers) = layout.members.iter().map(Member::kafka).collect::<Option<Vec<_>>>() {
-                out.line(&format!("Kafka:   {}", brokers.join(",")))?;
-            }
+            print_links(&mut out, layout, credentials.as_ref()).await?;
             out.line("")?;
-            out.line("Try in another terminal:")?;
-            out.line(&format!("  {me} topics create orders --partitions 4{admin}"))?;
-            out.line(&format!("  seq 100000 | {me} append orders{grpc} | tail -1"))?;
-            out.line(&format!(
-                "  kill -9 {}; {me} read orders --from -3{grpc}; {me} status{admin}",
-                pid(&layout.members[0]).unwrap_or(0)
-            ))?;
-            if credentials.is_some() {
-                // Other users of this machine can see the arguments of curl.
-                let file = layout.credentials_file();
-                let http = layout.members[0].http();
-                let header = format!("sed -n 's/^token:/Authorization: Bearer/p' '{}'", file.display());
-                out.line(&format!("  {header} | curl -H @- http://{http}/_corduroy/cluster"))?;
-            }
+            print_examples(&mut out, layout, children)?;
             out.line("")?;
             out.line("Press Ctrl-C to stop the cluster. Its data is kept.")?;
         }
     }
     out.flush()
+}
+
+fn node_json(layout: &Layout, children: &Children, member: &Member) -> Value {
+    json!({
+        "id": layout.id_of(member), "pid": children.pid(member.id),
+        "http": member.http(), "grpc": member.grpc(), "peer": member.peer(), "admin": member.admin(),
+        "kafka": member.kafka(),
+        "data": layout.data_of(member).display().to_string(), "log": layout.log_of(member).display().to_string(),
+    })
+}
+
+async fn print_links(out: &mut Output, layout: &Layout, credentials: Option<&Credentials>) -> Result<(), Failure> {
+    let console = console_link::link(&layout.http_client(credentials)?).await;
+    // The cluster runs, also if there is no link.
+    out.line(&format!("Console: {}", console.unwrap_or_else(|error| error.to_string())))?;
+    out.line(&format!("Routes:  http://{}/_corduroy/docs", layout.members[0].http()))?;
+    if let Some(brokers) = layout.members.iter().map(Member::kafka).collect::<Option<Vec<_>>>() {
+        out.line(&format!("Kafka:   {}", brokers.join(",")))?;
+    }
+    Ok(())
+}
+
+/// Prints commands to try, with the flags that they need for this cluster.
+fn print_examples(out: &mut Output, layout: &Layout, children: &Children) -> Result<(), Failure> {
+    let found = default_credentials();
+    let grpc = layout.flags(found.as_deref(), "--grpc", 7000, Member::grpc);
+    let admin = layout.flags(found.as_deref(), "--admin", 7200, Member::admin);
+    let me = program_name();
+    let first = &layout.members[0];
+
+    out.line("Try in another terminal:")?;
+    out.line(&format!("  {me} topics create orders --partitions 4{admin}"))?;
+    out.line(&format!("  seq 100000 | {me} append orders{grpc} | tail -1"))?;
+    out.line(&format!(
+        "  kill -9 {}; {me} read orders --from -3{grpc}; {me} status{admin}",
+        children.pid(first.id).unwrap_or(0)
+    ))?;
+
+    if layout.key_file().is_some() {
+        // The token goes through a pipe, because other users of this machine can see the arguments of curl.
+        let file = layout.credentials_file();
+        let http = first.http();
+        let header = format!("sed -n 's/^token:/Authorization: Bearer/p' '{}'", file.display());
+        out.line(&format!("  {header} | curl -H @- http://{http}/_corduroy/cluster"))?;
+    }
+    Ok(())
 }
 
 /// The credentials of the administrator [`ME`], with which commands on this machine connect. Creates them for a new
@@ -300,6 +333,7 @@ async fn own_credentials(layout: &Layout) -> Result<Credentials, Failure> {
             admin.create_access(ME, &["admin".to_owned()], None).await?
         }
     };
+
     credentials.addresses = layout.addresses();
     // The ports may differ from those of the last run.
     if saved.is_none_or(|saved| saved.addresses != credentials.addresses) {
@@ -317,6 +351,7 @@ pub(crate) fn program_name() -> String {
 async fn stop(layout: &Layout, children: &mut Children, mut signals: Signals) -> Result<(), Failure> {
     eprintln!("stopping {} nodes", children.alive());
     children.terminate();
+
     let deadline = sleep(STOP_TIMEOUT);
     tokio::pin!(deadline);
     let mut killed = false;
@@ -336,6 +371,7 @@ async fn stop(layout: &Layout, children: &mut Children, mut signals: Signals) ->
             }
         }
     }
+
     eprintln!("stopped; the data is in {}", layout.dir.display());
     Ok(())
 }

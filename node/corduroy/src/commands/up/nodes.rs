@@ -50,7 +50,8 @@ pub(super) fn resume(args: &Args, saved: &SavedCluster) -> Result<Nodes, Failure
     for member in &mut members {
         member.joins = is_successor(dir, saved, member.id);
     }
-    let (joined, left) = (folder::numbers_of(dir, config_of), folder::numbers_of(dir, left_of));
+    let joined = folder::numbers_of(dir, config_of);
+    let left = folder::numbers_of(dir, left_of);
     for id in joined.into_iter().filter(|id| !first.iter().any(|member| member.id == *id)) {
         members.push(joining(id)?);
     }
@@ -160,6 +161,7 @@ fn parse_layout(layout: &str) -> Result<BTreeMap<u64, Vec<String>>, Failure> {
             services.entry(id).or_default().push(service.trim().to_owned());
         }
     }
+
     let Some(last) = services.keys().next_back().copied() else { return Err(wrong("it names no service")) };
     for id in 1..=last {
         services.entry(id).or_insert_with(|| vec![NO_SERVICES.into()]);

@@ -29,6 +29,7 @@ pub(crate) async fn until_ready(admin: &Admin, running: &AtomicUsize) {
             progress.finish();
             return;
         }
+
         progress.show(&summary(&cluster, running));
         progress.explain_delay(&cluster);
         sleep(POLL_INTERVAL).await;
@@ -103,6 +104,7 @@ impl ProgressLine {
         if self.explained || self.since.elapsed() < EXPLAIN_AFTER {
             return;
         }
+
         self.explained = true;
         for node in cluster.nodes.iter().filter(|node| !node.ready) {
             let line = format!("after {EXPLAIN_AFTER:?}: node {} {}", node.id, explain(node));
