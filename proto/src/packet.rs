@@ -15,7 +15,7 @@ pub const MAX_ELEMENTS: usize = 16 << 10;
 /// Why a packet was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PacketError {
-    /// It has more than [`MAX_ELEMENTS`] elements.
+    /// The packet has more than [`MAX_ELEMENTS`] elements.
     #[error("packet has more than {MAX_ELEMENTS} messages and entries")]
     TooMany,
     /// The bytes are not a protobuf message, or use the deprecated groups.
@@ -64,6 +64,7 @@ fn count(mut message: &[u8], counted: &CountedFields, left: &mut usize) -> Resul
     if counted.0.is_empty() {
         return Ok(());
     }
+
     while !message.is_empty() {
         let key = varint(&mut message)?;
         let field = key >> 3;
@@ -75,6 +76,7 @@ fn count(mut message: &[u8], counted: &CountedFields, left: &mut usize) -> Resul
             5 => take(&mut message, 4)?,
             _ => return Err(PacketError::Malformed),
         };
+
         if let Some((_, inside)) = counted.0.iter().find(|(number, _)| *number == field) {
             *left = left.checked_sub(1).ok_or(PacketError::TooMany)?;
             count(value, inside, left)?;

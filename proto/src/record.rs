@@ -134,7 +134,7 @@ pub struct MisplacedKey {
 /// The partition for records that are appended as one batch: that of their keys, or 0 if none has a key.
 ///
 /// # Errors
-/// Their keys belong to different partitions. In any one of these, a key would lose its order.
+/// The keys belong to different partitions. In a single partition, the records of some key would lose their order.
 ///
 /// ```
 /// # use corduroy_proto::{NewRecord, partition_for_batch};
@@ -151,7 +151,7 @@ pub fn partition_for_batch(records: &[NewRecord], partitions: u32) -> Result<u32
 /// Checks that the keys of all records belong to this one of `partitions` partitions.
 ///
 /// # Errors
-/// The first record whose key does not.
+/// The first record whose key belongs to another partition.
 pub fn check_keys(records: &[NewRecord], partition: u32, partitions: u32) -> Result<(), MisplacedKey> {
     for (record, NewRecord { key, .. }) in records.iter().enumerate() {
         match key.as_deref().map(|key| partition_for_key(key, partitions)) {

@@ -15,7 +15,7 @@ pub const HEADER: &str = "corduroy-session";
 const MAX_POSITIONS: usize = 64;
 /// Longer tokens are ignored.
 const MAX_TEXT: usize = 8 * 1024;
-/// Topics with longer names are ignored. They are no services.
+/// Topics with longer names are ignored: no service has such a name.
 const MAX_TOPIC: usize = 64;
 
 #[derive(Clone, PartialEq, Message)]
@@ -74,12 +74,12 @@ impl Session {
     }
 
     fn positions(&self) -> Vec<Position> {
-        let position = |((topic, partition), offset): (&(String, u32), &u64)| Position {
+        let positions = self.0.iter().map(|((topic, partition), offset)| Position {
             topic: topic.clone(),
             partition: *partition,
             offset: *offset,
-        };
-        self.0.iter().map(position).collect()
+        });
+        positions.collect()
     }
 
     /// The encoded token. `None` if there are no positions.

@@ -35,9 +35,9 @@ fn instant(path: &str, text: &str) -> Result<i64, Problem> {
 /// Parses the format `yyyy/MM/dd HH:mm:ss`, with leading zeros.
 fn plain(text: &str) -> Option<DateTime> {
     const SHAPE: &[u8] = b"0000/00/00 00:00:00";
-    let fits = |(is, shape): (u8, &u8)| if *shape == b'0' { is.is_ascii_digit() } else { is == *shape };
-    let fits = text.len() == SHAPE.len() && text.bytes().zip(SHAPE).all(fits);
-    fits.then(|| text.replace('/', "-").parse().ok())?
+    let matches = |(byte, shape): (u8, &u8)| if *shape == b'0' { byte.is_ascii_digit() } else { byte == *shape };
+    let has_shape = text.len() == SHAPE.len() && text.bytes().zip(SHAPE).all(matches);
+    has_shape.then(|| text.replace('/', "-").parse().ok())?
 }
 
 /// Formats a UTC day, given as its number of days since 1970-01-01.

@@ -12,12 +12,12 @@
 //!
 //! In the folder of a service:
 //!
-//! - `rules`: what it decides. Pure: no tasks, clocks, disks, networks or HTTP (`tests/repository/tidy.rs` checks it).
+//! - `rules`: what the service decides. Pure: no tasks, clocks, disks, networks or HTTP (`tests/repository/tidy.rs` checks it).
 //! - `http`: its routes and their handlers.
 //! - `page`: its page in the console. `command`: its subcommand.
 //!
 //! `routes` puts all HTTP routes together. `notifications` sends messages about orders to browsers, and `sagas` shows checkouts.
-//! `demo` runs it under load. What each service promises is in
+//! `demo` runs the shop under load. What each service promises is in
 //! `docs/shop/services.md`.
 
 pub mod account;

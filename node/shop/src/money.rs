@@ -9,6 +9,7 @@ use std::fmt;
 pub(crate) fn parse(path: &str, text: &str) -> Result<i64, Problem> {
     let malformed =
         || Problem::malformed(path, format!("invalid amount {text:?}: expected a number such as 150 or 84.03"));
+
     let (sign, plain) = text.strip_prefix('-').map_or((1, text), |plain| (-1, plain));
     let (whole, places) = match plain.split_once('.') {
         Some((whole, places)) if (1..=2).contains(&places.len()) => (whole, places),
@@ -18,6 +19,7 @@ pub(crate) fn parse(path: &str, text: &str) -> Result<i64, Problem> {
     if whole.is_empty() || ![whole, places].iter().all(|part| part.bytes().all(|byte| byte.is_ascii_digit())) {
         return Err(malformed());
     }
+
     // "150.5" is "150.50": the places are padded to two.
     let digits = format!("{whole}{places:0<2}");
     let cents = digits.parse::<i64>().map_err(|_| Problem::rule(path, "the amount is too large"))?;

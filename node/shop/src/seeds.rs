@@ -92,7 +92,7 @@ async fn send_to_all<S: Contract>(service: &Caller<S>, command: S::Command) -> R
     let partitions = Vec::from_iter(partitions);
     let replies = future::join_all(partitions.iter().map(|partition| partition.send(KEY, &command))).await;
 
-    // A final answer comes first. The node turns any other into `outcome-unknown` if some partition has executed the
-    // command, so that the client repeats the request.
+    // Prefer a final problem to a temporary one. The node turns a temporary problem into `outcome-unknown` if some
+    // partition has executed the command, so that the client repeats the request.
     replies.into_iter().filter_map(Result::err).min_by_key(Problem::is_temporary).map_or(Ok(()), Err)
 }

@@ -31,16 +31,25 @@ pub struct Settings {
     pub voucher_valid_for: Option<Duration>,
     /// Codes of the activity types that are counted.
     pub activity_types: Vec<String>,
-    /// Value added tax: pairs of a start (microseconds since 1970) and the rate from then on in basis points, oldest
-    /// first.
-    pub tax: Vec<(u64, u32)>,
+    /// The rates of value added tax, oldest first.
+    pub tax: Vec<TaxRate>,
+}
+
+/// A rate of value added tax. It applies until the next rate begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TaxRate {
+    /// The first order date with this rate, in microseconds since 1970.
+    pub from: u64,
+    /// The rate in basis points.
+    pub basis_points: u32,
 }
 
 impl Default for Settings {
     fn default() -> Self {
         /// From 2020-07-01 and from 2021-01-01 (UTC).
-        const LOWERED: (u64, u32) = (1_593_561_600_000_000, 1600);
-        const RAISED: (u64, u32) = (1_609_459_200_000_000, 1900);
+        const LOWERED: TaxRate = TaxRate { from: 1_593_561_600_000_000, basis_points: 1600 };
+        const RAISED: TaxRate = TaxRate { from: 1_609_459_200_000_000, basis_points: 1900 };
+
         Settings {
             saga_timeout: Duration::from_secs(10),
             saga_async_timeout: Duration::from_secs(900),
@@ -54,7 +63,7 @@ impl Default for Settings {
             voucher_retry: vec![Duration::from_secs(5), Duration::from_secs(25)],
             voucher_valid_for: None,
             activity_types: crate::activity::rules::TYPES.map(|known| known.code.to_owned()).into(),
-            tax: vec![(0, 1900), LOWERED, RAISED],
+            tax: vec![TaxRate { from: 0, basis_points: 1900 }, LOWERED, RAISED],
         }
     }
 }
@@ -62,8 +71,8 @@ impl Default for Settings {
 impl Settings {
     /// The tax rate at an order date (microseconds since 1970), in basis points.
     pub fn vat_bp(&self, order_date: u64) -> u32 {
-        let rate = self.tax.iter().rev().find(|(from, _)| *from <= order_date);
-        rate.map_or(0, |(_, bp)| *bp)
+        let rate = self.tax.iter().rev().find(|rate| rate.from <= order_date);
+        rate.map_or(0, |rate| rate.basis_points)
     }
 }
 

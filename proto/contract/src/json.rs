@@ -90,6 +90,7 @@ impl List<'_> {
             let sorted = elements.concat();
             self.out[starts[0]..].copy_from_slice(&sorted);
         }
+
         self.out.pop_if(|last| *last == b',');
         self.out.extend(self.close.bytes());
         Ok(())
@@ -225,7 +226,7 @@ list!(SerializeMap: serialize_key() => key, serialize_value() => value);
 list!(SerializeStruct: serialize_field(name) => field);
 list!(SerializeStructVariant: serialize_field(name) => field);
 
-/// An object with the fields of two others. If both have a field, that of `upper` counts.
+/// Merges two JSON objects. If both have a field, the value in `upper` is used.
 pub(crate) fn merge(lower: &[u8], upper: &[u8]) -> Option<Vec<u8>> {
     let fields = |bytes| serde_json::from_slice::<serde_json::Map<_, _>>(bytes).ok();
     let mut all = fields(lower)?;

@@ -160,17 +160,19 @@ pub trait Storable: Clone + Debug + Send + Sync + 'static {
     /// Encodes a value, and checks that it can be read again.
     ///
     /// # Errors
-    /// It cannot be stored. The text names the type, and says why.
+    /// The value cannot be stored. The text names the type, and says why.
     fn to_stored_checked(&self) -> Result<Vec<u8>, CodecError> {
-        let check = |bytes: Vec<u8>| {
-            let unreadable = |why: CodecError| why.context("it cannot be read again");
-            let is_same = Self::IS_LOSSLESS || Self::from_stored(&bytes).map_err(unreadable)?.to_stored()? == bytes;
-            if is_same { Ok(bytes) } else { Err(CodecError::new("it is another value when it is read again")) }
-        };
         self.to_stored()
-            .and_then(check)
+            .and_then(check_round_trip::<Self>)
             .map_err(|why| why.context(format_args!("cannot store a {}", type_name::<Self>())))
     }
+}
+
+/// Returns the bytes of a value, if decoding and encoding them again gives the same bytes.
+fn check_round_trip<T: Storable>(bytes: Vec<u8>) -> Result<Vec<u8>, CodecError> {
+    let unreadable = |why: CodecError| why.context("it cannot be read again");
+    let is_same = T::IS_LOSSLESS || T::from_stored(&bytes).map_err(unreadable)?.to_stored()? == bytes;
+    if is_same { Ok(bytes) } else { Err(CodecError::new("it is another value when it is read again")) }
 }
 
 impl<T: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static> Storable for T {
@@ -180,7 +182,7 @@ impl<T: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static> St
 
     fn from_stored(bytes: &[u8]) -> Result<Self, CodecError> {
         serde_json::from_slice(bytes).map_err(|error| {
-            // Only now, because to track the path copies the name of every field.
+            // The path of the field is tracked only after an error, because tracking copies the name of every field.
             let again = serde_path_to_error::deserialize::<_, Self>(&mut serde_json::Deserializer::from_slice(bytes));
             again.err().map_or_else(|| CodecError::new(error), CodecError::new)
         })

@@ -28,13 +28,13 @@ const SOURCE: usize = 24;
 /// The additional header of a command batch, before its sources, effects and events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandHeader {
-    /// Raft term in which it was decided. It is rejected in any other term.
+    /// Raft term in which the batch was decided. The batch is rejected in any other term.
     pub term: u64,
-    /// Its number among the accepted command batches of that term, from 0.
+    /// Number of the batch among the accepted command batches of that term, from 0.
     pub sequence: u64,
-    /// Number of sources it has read.
+    /// Number of sources that the batch has read.
     pub sources: u16,
-    /// Size of its effects in bytes.
+    /// Size of the effects in bytes.
     pub effects: u32,
 }
 
@@ -126,6 +126,7 @@ impl BatchHeader {
         into.put_u16_le(self.conditions.flags() | if self.is_time_unconfirmed { UNCONFIRMED_TIME } else { 0 });
         into.put_u32_le(self.count);
         into.put_u64_le(self.time);
+
         if let Some(end) = end {
             into.put_u64_le(end);
         }
@@ -139,6 +140,7 @@ impl BatchHeader {
             into.put_slice(&key.0);
             into.put_u64_le(last.unwrap_or(NONE));
         }
+
         if let Some(CommandHeader { term, sequence, sources, effects }) = self.command {
             into.put_u64_le(term);
             into.put_u64_le(sequence);
@@ -158,9 +160,13 @@ impl BatchHeader {
         if rest.len() < FIXED {
             return Err(short());
         }
-        let (version, kind, flags) = (rest.get_u8(), rest.get_u8(), rest.get_u16_le());
+
+        let version = rest.get_u8();
+        let kind = rest.get_u8();
+        let flags = rest.get_u16_le();
         let unknown = BatchError::Unknown { version, kind, flags };
-        let (is_time_unconfirmed, flags) = (flags & UNCONFIRMED_TIME != 0, flags & !UNCONFIRMED_TIME);
+        let is_time_unconfirmed = flags & UNCONFIRMED_TIME != 0;
+        let flags = flags & !UNCONFIRMED_TIME;
         let known = match kind {
             1 => Kind::Records,
             2 if flags == 0 => Kind::Cursors,
@@ -170,11 +176,13 @@ impl BatchHeader {
         if version != VERSION || flags & !section::ALL != 0 {
             return Err(unknown);
         }
+
         let count = rest.get_u32_le();
         if count == 0 && known != Kind::Commands {
             return Err(BatchError::Empty);
         }
         let time = rest.get_u64_le();
+
         let mut conditions = Conditions::default();
         if flags & section::EXPECTED_END != 0 {
             conditions.end = Some(rest.try_get_u64_le().map_err(|_| short())?);
@@ -184,12 +192,10 @@ impl BatchHeader {
             conditions.producer = Some(decode_producer(section)?);
         }
         if flags & section::EXPECTED_KEY != 0 {
-            let mut section = rest.split_off(..24).ok_or_else(short)?;
-            let mut key = KeyDigest::default();
-            section.copy_to_slice(&mut key.0);
-            conditions.key =
-                Some(KeyExpectation { key, last: Some(section.get_u64_le()).filter(|&last| last != NONE) });
+            let section = rest.split_off(..24).ok_or_else(short)?;
+            conditions.key = Some(decode_key_expectation(section));
         }
+
         let command = match known {
             Kind::Commands => Some(decode_command_header(rest.split_off(..COMMAND_HEADER).ok_or_else(short)?)?),
             Kind::Records | Kind::Cursors => None,
@@ -199,12 +205,20 @@ impl BatchHeader {
 }
 
 fn decode_command_header(mut section: &[u8]) -> Result<CommandHeader, BatchError> {
-    let (term, sequence) = (section.get_u64_le(), section.get_u64_le());
-    let (sources, reserved) = (section.get_u16_le(), section.get_u16_le());
+    let term = section.get_u64_le();
+    let sequence = section.get_u64_le();
+    let sources = section.get_u16_le();
+    let reserved = section.get_u16_le();
     if reserved != 0 {
         return Err(BatchError::ReservedHeader);
     }
     Ok(CommandHeader { term, sequence, sources, effects: section.get_u32_le() })
+}
+
+fn decode_key_expectation(mut section: &[u8]) -> KeyExpectation {
+    let mut key = KeyDigest::default();
+    section.copy_to_slice(&mut key.0);
+    KeyExpectation { key, last: Some(section.get_u64_le()).filter(|&last| last != NONE) }
 }
 
 fn decode_producer(mut section: &[u8]) -> Result<ProducerStamp, BatchError> {

@@ -37,8 +37,8 @@ pub struct ProducerStamp {
     pub epoch: u32,
     /// Sequence number of the first record.
     pub sequence: u64,
-    /// The producer numbers as those of Kafka do: 2^31 - 1 is followed by 0. If the partition does not know it, it may begin at any
-    /// number. So it must send no later append after one that has failed, before that one has succeeded.
+    /// Sequence numbers wrap as those of Kafka producers do: 2^31 - 1 is followed by 0. A producer that the partition does not know may
+    /// begin at any number. So after an append has failed, the producer must send no later one until that append has succeeded.
     pub wraps: bool,
 }
 
@@ -46,7 +46,7 @@ pub struct ProducerStamp {
 const CYCLE: u64 = 1 << 31;
 
 impl ProducerStamp {
-    /// How far its sequence number is after another one; negative if it is before. For numbers that wrap, the shorter way counts.
+    /// How far this sequence number is after another one; negative if it is before. For numbers that wrap, the shorter way counts.
     pub fn distance_from(&self, sequence: u64) -> i128 {
         let distance = i128::from(self.sequence) - i128::from(sequence);
         let half = i128::from(CYCLE / 2);

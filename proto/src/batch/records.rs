@@ -2,6 +2,7 @@
 use super::{BatchError, Kind};
 use crate::{Header, NewRecord};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use std::ops::Range;
 
 /// Bytes that every record begins with.
 const FIXED: usize = 12;
@@ -28,6 +29,7 @@ pub fn put_record(buffer: &mut BytesMut, record: &NewRecord) {
     buffer.put_u32_le(record.key.as_ref().map_or(ABSENT, |key| key.len() as u32));
     buffer.put_u16_le(record.headers.len() as u16);
     buffer.put_u16_le(if record.null_value { NULL_VALUE } else { 0 } | record.event_time_ms.map_or(0, |_| HAS_TIME));
+
     if let Some(time) = record.event_time_ms {
         buffer.put_i64_le(time);
     }
@@ -69,41 +71,48 @@ impl Records {
         if self.done { 0 } else { self.count - self.number }
     }
 
+    /// Moves `at` forward by `len` bytes, and returns their range. `part` names the bytes in the error.
+    fn advance(&self, at: &mut usize, len: usize, part: &'static str) -> Result<Range<usize>, BatchError> {
+        let total = self.batch.len();
+        let end = at.checked_add(len).filter(|end| *end <= total).ok_or(BatchError::Short(total, part))?;
+        Ok(std::mem::replace(at, end)..end)
+    }
+
     fn read(&mut self) -> Result<NewRecord, BatchError> {
         let number = self.number;
-        let total = self.batch.len();
-        // Advances `at` by `n` and returns the range.
-        let take = |at: &mut usize, n: usize, what: &'static str| {
-            let end = at.checked_add(n).filter(|end| *end <= total).ok_or(BatchError::Short(total, what))?;
-            Ok(std::mem::replace(at, end)..end)
-        };
         let mut at = self.at;
-        let mut fixed = &self.batch[take(&mut at, FIXED, "record header")?];
-        let (value_len, key_len, header_count) = (fixed.get_u32_le(), fixed.get_u32_le(), fixed.get_u16_le());
+
+        let mut fixed = &self.batch[self.advance(&mut at, FIXED, "record header")?];
+        let value_len = fixed.get_u32_le();
+        let key_len = fixed.get_u32_le();
+        let header_count = fixed.get_u16_le();
         let flags = fixed.get_u16_le();
         let null_value = flags & NULL_VALUE != 0;
         if flags & !(NULL_VALUE | HAS_TIME) != 0 || null_value && value_len > 0 {
             return Err(BatchError::Reserved(number));
         }
+
         let event_time_ms = match flags & HAS_TIME {
             0 => None,
-            _ => Some((&self.batch[take(&mut at, TIME_BYTES, "record time")?]).get_i64_le()),
+            _ => Some((&self.batch[self.advance(&mut at, TIME_BYTES, "record time")?]).get_i64_le()),
         };
         let key = match key_len {
             ABSENT => None,
-            n => Some(self.batch.slice(take(&mut at, n as usize, "record key")?)),
+            n => Some(self.batch.slice(self.advance(&mut at, n as usize, "record key")?)),
         };
+
         let mut headers = Vec::with_capacity(header_count.into());
         for _ in 0..header_count {
-            let mut lengths = &self.batch[take(&mut at, HEADER_FIXED, "header length")?];
+            let mut lengths = &self.batch[self.advance(&mut at, HEADER_FIXED, "header length")?];
             let name_len = lengths.get_u16_le() as usize;
             let len = length(lengths.get_u32_le());
-            let name = &self.batch[take(&mut at, name_len, "header name")?];
+            let name = &self.batch[self.advance(&mut at, name_len, "header name")?];
             let name = str::from_utf8(name).map_err(|_| BatchError::HeaderName(number))?.to_owned();
-            let value = self.batch.slice(take(&mut at, len.unwrap_or(0), "header value")?);
+            let value = self.batch.slice(self.advance(&mut at, len.unwrap_or(0), "header value")?);
             headers.push(Header { name, value, null_value: len.is_none() });
         }
-        let value = self.batch.slice(take(&mut at, value_len as usize, "record value")?);
+
+        let value = self.batch.slice(self.advance(&mut at, value_len as usize, "record value")?);
         self.at = at;
         self.number += 1;
         Ok(NewRecord { key, headers, value, null_value, event_time_ms })
@@ -122,6 +131,7 @@ impl Iterator for Records {
             let trailing = self.batch.len() - self.at;
             return (trailing > 0).then_some(Err(BatchError::Trailing(trailing)));
         }
+
         let record = self.read();
         self.done = record.is_err();
         Some(record)
@@ -154,14 +164,18 @@ pub fn keys(content: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
 /// Splits off the first record. Returns its key and the remaining bytes.
 fn split_key(records: &[u8]) -> Option<(Option<&[u8]>, &[u8])> {
     let (mut fixed, mut rest) = records.split_at_checked(FIXED)?;
-    let (value_len, key_len, headers) = (fixed.get_u32_le(), fixed.get_u32_le(), fixed.get_u16_le());
+    let value_len = fixed.get_u32_le();
+    let key_len = fixed.get_u32_le();
+    let headers = fixed.get_u16_le();
     if fixed.get_u16_le() & HAS_TIME != 0 {
         rest.split_off(..TIME_BYTES)?;
     }
+
     let key = match key_len {
         ABSENT => None,
         n => Some(rest.split_off(..n as usize)?),
     };
+
     for _ in 0..headers {
         let mut lengths = rest.split_off(..HEADER_FIXED)?;
         let name = lengths.get_u16_le() as usize;

@@ -46,8 +46,8 @@ pub(crate) fn authority(
     certificate.expect("its names are ASCII, and the key can sign").into()
 }
 
-/// What certificates say of an authority. Its name depends on nothing but its key: key files do not contain it, so it
-/// must never change.
+/// The fields that describe an authority in certificates. Its name depends only on its key. Key files do not contain the
+/// name, so its format must never change.
 fn authority_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(format!("Corduroy authority {}", fingerprint(key)));
@@ -76,6 +76,7 @@ pub(crate) fn node(
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
     set_validity(&mut params, now, expires.min(now + NODE_VALIDITY));
+
     let key = generate_key()?;
     let authority_params = authority_params(authority);
     let certificate = params.signed_by(&*key, &Issuer::from_params(&authority_params, authority))?;
@@ -98,12 +99,18 @@ fn node_uri(cluster: [u8; 16], node: u64) -> String {
     format!("corduroy://{}/node/{node}", Uuid::from_bytes(cluster))
 }
 
-/// The cluster and the node that a certificate names. Proves nothing before the certificate is verified.
-pub(crate) fn named_node(certificate: &CertificateDer<'_>) -> Option<([u8; 16], u64)> {
+/// The identity in the certificate of a node.
+pub(crate) struct NodeIdentity {
+    pub(crate) cluster: [u8; 16],
+    pub(crate) node: u64,
+}
+
+/// The cluster and the node that a certificate names. The result proves nothing before the certificate is verified.
+pub(crate) fn named_node(certificate: &CertificateDer<'_>) -> Option<NodeIdentity> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     certificate.valid_uri_names().find_map(|uri| {
         let (cluster, node) = uri.strip_prefix("corduroy://")?.split_once("/node/")?;
-        Some((cluster.parse::<Uuid>().ok()?.into_bytes(), node.parse().ok()?))
+        Some(NodeIdentity { cluster: cluster.parse::<Uuid>().ok()?.into_bytes(), node: node.parse().ok()? })
     })
 }
 

@@ -8,14 +8,14 @@ use std::{fmt, io, sync::Arc};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client};
 
-/// What is spoken on an encrypted connection of a client.
+/// The protocol on an encrypted connection of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// HTTP/1.1.
     Http1,
     /// HTTP/2, for gRPC.
     Grpc,
-    /// That of Kafka, which has no name in TLS.
+    /// The Kafka protocol, which has no name in TLS.
     Kafka,
 }
 

@@ -30,8 +30,14 @@ pub struct Connector {
     refusals: Arc<Mutex<Refusals>>,
 }
 
-/// Time and reason of recently refused handshakes, by address.
-type Refusals = HashMap<String, (Instant, String)>;
+/// Recently refused handshakes, by address.
+type Refusals = HashMap<String, RefusedHandshake>;
+
+#[derive(Debug)]
+struct RefusedHandshake {
+    at: Instant,
+    reason: String,
+}
 
 impl Connector {
     /// `tls`: `None` for connections that are not encrypted. `timeout`: time limit for a connection with its handshake.
@@ -41,24 +47,27 @@ impl Connector {
 
     fn recent_refusals(&self) -> MutexGuard<'_, Refusals> {
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        refusals.retain(|_, (at, _)| at.elapsed() < REFUSAL_PAUSE);
+        refusals.retain(|_, refused| refused.at.elapsed() < REFUSAL_PAUSE);
         refusals
     }
 
     async fn connect(&self, address: &str) -> io::Result<Box<dyn ByteStream>> {
-        if let Some((_, reason)) = self.recent_refusals().get(address) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, reason.clone()));
+        if let Some(refused) = self.recent_refusals().get(address) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, refused.reason.clone()));
         }
+
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
-        let connected =
-            tls.connect_to(address.rsplit_once(':').map_or("", |(host, _)| host), stream, self.protocol).await;
-        // Errors of the network have other kinds.
+
+        let host = address.rsplit_once(':').map_or("", |(host, _)| host);
+        let connected = tls.connect_to(host, stream, self.protocol).await;
+        // `InvalidData` means that TLS has refused the handshake. Errors of the network have other kinds.
         if let Err(error) = &connected
             && error.kind() == io::ErrorKind::InvalidData
         {
-            self.recent_refusals().insert(address.to_owned(), (Instant::now(), error.to_string()));
+            let refused = RefusedHandshake { at: Instant::now(), reason: error.to_string() };
+            self.recent_refusals().insert(address.to_owned(), refused);
         }
         Ok(Box::new(connected?))
     }

@@ -1,6 +1,6 @@
 //! Credentials: a file by which a client connects to a cluster and signs in.
 //!
-//! It has lines `name: value`, and then the authorities as PEM. Programs that expect a file of authorities, such as
+//! The file has lines `name: value`, and then the authorities as PEM. Programs that expect a file of authorities, such as
 //! `curl --cacert`, skip the lines before them, so the same file serves both.
 use crate::{KeyError, Token, certificate, files::load, values::Values};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
@@ -71,16 +71,17 @@ impl Credentials {
     pub fn parse(text: &str) -> Result<Self, KeyError> {
         let (lines, authorities) = text.split_at(text.find("-----BEGIN").unwrap_or(text.len()));
         let values = Values::parse(lines, ':', &NAMES)?;
-        let addresses = |name| {
-            let addresses = values.all(name).flat_map(|value| value.split(','));
-            addresses.map(|address| address.trim().to_owned()).filter(|address| !address.is_empty()).collect()
-        };
+
         let cluster: Uuid = values.one("cluster")?.parse().map_err(|_| KeyError::Invalid("cluster"))?;
         Credentials::new(
             values.one("name")?.to_owned(),
             cluster.into_bytes(),
             Token::parse(values.one("token")?).ok_or(KeyError::Invalid("token"))?,
-            Addresses { grpc: addresses("grpc"), admin: addresses("admin"), http: addresses("http") },
+            Addresses {
+                grpc: read_addresses(&values, "grpc"),
+                admin: read_addresses(&values, "admin"),
+                http: read_addresses(&values, "http"),
+            },
             authorities,
         )
     }
@@ -94,6 +95,7 @@ impl Credentials {
         let admin = admin.join(", ");
         let http = http.join(", ");
         let values: [&str; 6] = [&self.name, &cluster, self.token.as_str(), &grpc, &admin, &http];
+
         text.push_str(COMMENT);
         for (name, value) in NAMES.into_iter().zip(values) {
             text.extend([name, ": ", value, "\n"]);
@@ -101,6 +103,12 @@ impl Credentials {
         text.push_str(&certificate::pem(&self.authorities));
         text
     }
+}
+
+/// The comma-separated addresses in all lines with this name.
+fn read_addresses(values: &Values<'_>, name: &str) -> Vec<String> {
+    let addresses = values.all(name).flat_map(|value| value.split(','));
+    addresses.map(|address| address.trim().to_owned()).filter(|address| !address.is_empty()).collect()
 }
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ pub(crate) fn load<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, KeyErro
     if let Some(command) = chmod_command(path, &found) {
         return Err(KeyError::NotPrivate { file: path.into(), mode: found.mode() & 0o7777, command });
     }
+
     let mut text = Zeroizing::new(String::new());
     file.read_to_string(&mut text).map_err(unreadable)?;
     // Some editors begin a file with a byte order mark.
@@ -42,8 +43,8 @@ pub(crate) fn load<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, KeyErro
         .map_err(|error| KeyError::InFile { file: path.into(), error: Box::new(error) })
 }
 
-/// Writes a file that only this user can read. It is durable when this returns, and never there in part. `replaces`:
-/// whether the file may exist already. Then it keeps its owner, group and mode, and a symbolic link to it stays.
+/// Writes a file that only this user can read. The file is durable when this returns, and never partly written. `replaces`:
+/// whether the file may exist already. An existing file keeps its owner, group and mode, and a symbolic link to it stays.
 ///
 /// # Errors
 /// Those of the file system. Then an existing file is unchanged.
@@ -53,17 +54,19 @@ pub fn save(path: &Path, text: &str, replaces: bool) -> io::Result<()> {
     if replaces && path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("it is not a regular file, or a link to one"));
     }
+
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = NamedTempFile::new_in(folder)?;
     // The secret must not get the mode of a file that others can read.
-    if let Some(old) =
-        existing.as_deref().map(Path::metadata).transpose()?.filter(|old| is_private(old.uid(), old.mode(), old.uid()))
-    {
+    let old = existing.as_deref().map(Path::metadata).transpose()?;
+    if let Some(old) = old.filter(|old| is_private(old.uid(), old.mode(), old.uid())) {
         fchown(&file, Some(old.uid()), Some(old.gid()))?;
         file.as_file().set_permissions(old.permissions())?;
     }
+
     file.write_all(text.as_bytes())?;
     file.as_file().sync_all()?;
+
     if replaces {
         file.persist(path)?;
     } else {

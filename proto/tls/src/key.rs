@@ -115,6 +115,7 @@ impl ClusterKey {
         certificate::read_key(&key).map_err(|_| KeyError::Invalid("key"))?;
         let expires: Timestamp = values.one("expires")?.parse().map_err(|_| KeyError::Invalid("expires"))?;
         let cluster: Uuid = values.one("cluster")?.parse().map_err(|_| KeyError::Invalid("cluster"))?;
+
         Ok(ClusterKey {
             cluster: cluster.into_bytes(),
             secret: secret(&values, "secret")?,
@@ -136,6 +137,7 @@ impl ClusterKey {
         let cluster = Uuid::from_bytes(self.cluster).to_string();
         let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES));
         text.extend([COMMENT, "cluster = ", cluster.as_str(), "\nexpires = ", expires.as_str(), "\n"]);
+
         let own = [("secret", &self.secret[..]), ("key", &self.key[..]), ("authority", &self.authority[..])];
         let old = self.old.iter().flat_map(|old| [("old_secret", &old.secret[..]), ("trusted", &old.authority[..])]);
         let links = self.links.iter().map(|link| ("link", &link[..]));
@@ -186,8 +188,9 @@ impl ClusterKey {
         if self.is_rotating() {
             return Err(KeyError::Rotating);
         }
+
         let new = ClusterKey::generate(self.cluster);
-        // Valid for as long as the new authority: clients need the link also when the old one has expired.
+        // The link is valid for as long as the new authority: clients need it also when the old one has expired.
         let link = certificate::authority(&new.signer(), &self.signer(), SystemTime::now(), new.expires);
         Ok(ClusterKey {
             links: iter::once(link).chain(self.links.iter().cloned()).take(LINKS).collect(),

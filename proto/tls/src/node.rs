@@ -20,7 +20,7 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-/// Name of the protocol between nodes in TLS (ALPN). A node that connects to a port for clients finds out by it.
+/// Name of the protocol between nodes in TLS (ALPN). By this name, a node detects that it has connected to a port for clients.
 const PEER_PROTOCOL: &[u8] = b"corduroy";
 
 /// The TLS of one node, for all its ports. Clones share it.
@@ -63,22 +63,29 @@ impl Settings {
         let mut to_nodes = verifier.clone().client_config().with_client_cert_resolver(own.clone());
         to_nodes.enable_sni = false;
         to_nodes.alpn_protocols = vec![PEER_PROTOCOL.to_vec()];
-        let acceptor = |clients: Arc<dyn ClientCertVerifier>, certificate: Arc<dyn ResolvesServerCert>, protocols| {
-            let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
-            let builder = builder.expect("ring supports TLS 1.3").with_client_cert_verifier(clients);
-            let mut config = builder.with_cert_resolver(certificate);
-            config.alpn_protocols = protocols;
-            TlsAcceptor::from(Arc::new(config))
-        };
+
         Ok(Settings {
             to_nodes: Arc::new(to_nodes).into(),
-            from_nodes: acceptor(verifier.clone(), own, vec![PEER_PROTOCOL.to_vec()]),
-            http: acceptor(Arc::new(NoClientAuth), for_clients.clone(), Protocol::Http1.alpn()),
-            grpc: acceptor(Arc::new(NoClientAuth), for_clients.clone(), Protocol::Grpc.alpn()),
-            kafka: acceptor(Arc::new(NoClientAuth), for_clients, Protocol::Kafka.alpn()),
+            from_nodes: build_acceptor(verifier.clone(), own, vec![PEER_PROTOCOL.to_vec()]),
+            http: build_acceptor(Arc::new(NoClientAuth), for_clients.clone(), Protocol::Http1.alpn()),
+            grpc: build_acceptor(Arc::new(NoClientAuth), for_clients.clone(), Protocol::Grpc.alpn()),
+            kafka: build_acceptor(Arc::new(NoClientAuth), for_clients, Protocol::Kafka.alpn()),
             verifier,
         })
     }
+}
+
+/// Builds the server side of TLS 1.3 for one port. `protocols` are the names for ALPN.
+fn build_acceptor(
+    clients: Arc<dyn ClientCertVerifier>,
+    certificate: Arc<dyn ResolvesServerCert>,
+    protocols: Vec<Vec<u8>>,
+) -> TlsAcceptor {
+    let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+    let builder = builder.expect("ring supports TLS 1.3").with_client_cert_verifier(clients);
+    let mut config = builder.with_cert_resolver(certificate);
+    config.alpn_protocols = protocols;
+    TlsAcceptor::from(Arc::new(config))
 }
 
 impl NodeTls {
@@ -125,8 +132,8 @@ impl NodeTls {
     /// Encrypts a connection to a node, and verifies that it is the node `to`; 0: any node of the cluster. A node without
     /// an id has a certificate for node 0.
     ///
-    /// In TLS 1.3 this ends before the other node has checked the certificate of this one. If it refuses it, the first
-    /// read fails.
+    /// In TLS 1.3 the call returns before the other node has checked the certificate of this node. If the other node
+    /// refuses the certificate, the first read fails.
     ///
     /// # Errors
     /// If another node is there, or none of this cluster. The text says what is there, and what to do.
@@ -144,7 +151,7 @@ impl NodeTls {
     /// Encrypts an accepted connection, and verifies that a node of the cluster is at the other end.
     ///
     /// # Errors
-    /// If there is none. The text says what is there, and what to do.
+    /// If no node of the cluster is there. The text says what is there, and what to do.
     #[doc(hidden)]
     pub async fn accept_node<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
@@ -202,7 +209,7 @@ impl PeerCertificate {
     fn of(connection: &CommonState) -> io::Result<Self> {
         let chain = connection.peer_certificates().unwrap_or_default().to_vec();
         match chain.first().and_then(named_node) {
-            Some((_, node)) => Ok(PeerCertificate { node, chain, time: UnixTime::now() }),
+            Some(identity) => Ok(PeerCertificate { node: identity.node, chain, time: UnixTime::now() }),
             None => Err(io::Error::other("the other side has no certificate of a node")),
         }
     }

@@ -1,4 +1,4 @@
-//! A certificate of another authority, for the clients that do not know that of the cluster.
+//! A certificate of another authority, for the clients that do not know the authority of the cluster.
 use crate::{KeyError, files::load, verifier::provider};
 use rustls::{
     Error,
@@ -31,10 +31,12 @@ impl OwnCertificate {
     pub fn load(chain_file: &Path, key_file: &Path) -> Result<Self, KeyError> {
         let wrong = |file: &Path, error| KeyError::InFile { file: file.into(), error: Box::new(error) };
         let no_chain = || wrong(chain_file, KeyError::Invalid("CERTIFICATE"));
+
         let pem = fs::read(chain_file).map_err(|error| KeyError::Unreadable { file: chain_file.into(), error })?;
         let chain = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>().map_err(|_| no_chain())?;
         let key =
             load(key_file, |pem| PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| KeyError::UnusableKey))?;
+
         let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match error {
             Error::InconsistentKeys(_) => wrong(key_file, KeyError::OtherCertificate(chain_file.into())),
             Error::NoCertificatesPresented | Error::InvalidCertificate(_) => no_chain(),

@@ -24,7 +24,7 @@ impl Token {
         Token(text)
     }
 
-    /// Reads a token. `None` if the text is none.
+    /// Reads a token. `None` if the text is not a token.
     pub fn parse(text: &str) -> Option<Self> {
         let secret = Zeroizing::new(URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX)?).ok()?);
         Some(Token::from_secret(secret.as_slice().try_into().ok()?))

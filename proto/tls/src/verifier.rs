@@ -1,5 +1,8 @@
 //! Decides which certificates are accepted, and explains failed handshakes.
-use crate::{KeyError, certificate::named_node};
+use crate::{
+    KeyError,
+    certificate::{NodeIdentity, named_node},
+};
 use jiff::Timestamp;
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error,
@@ -25,7 +28,7 @@ pub(crate) struct NodeVerifier {
     cluster: [u8; 16],
     authorities: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
-    /// It expects no certain node, and accepts proxies, too.
+    /// The verifier belongs to a client: it expects no particular node, and also accepts proxies.
     is_of_client: bool,
 }
 
@@ -113,10 +116,11 @@ impl NodeVerifier {
         intermediates: &[CertificateDer<'_>],
         time: UnixTime,
     ) -> Result<u64, Refusal> {
-        let (cluster, node) = named_node(certificate).ok_or(Refusal::NoNode)?;
+        let NodeIdentity { cluster, node } = named_node(certificate).ok_or(Refusal::NoNode)?;
         if cluster != self.cluster {
             return Err(Refusal::OtherCluster);
         }
+
         let parsed = ParsedCertificate::try_from(certificate).map_err(|_| Refusal::NoNode)?;
         // Nodes have one certificate for both directions, so it must be valid for servers here, too.
         let algorithms = self.algorithms.all;
@@ -128,6 +132,24 @@ impl NodeVerifier {
             }
             Err(_) => Err(Refusal::OtherAuthority),
         }
+    }
+
+    /// Verifies the certificate of a proxy: a trusted authority must have signed it for the host name.
+    fn verify_proxy(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(certificate)?;
+        let algorithms = self.algorithms.all;
+        match verify_server_cert_signed_by_trust_anchor(&parsed, &self.authorities, intermediates, now, algorithms) {
+            Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Err(Refusal::UnknownProxy)?,
+            verified => verified?,
+        }
+
+        verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion())
     }
 }
 
@@ -141,25 +163,13 @@ impl ServerCertVerifier for NodeVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if self.is_of_client && named_node(certificate).is_none() {
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            match verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                &self.authorities,
-                intermediates,
-                now,
-                self.algorithms.all,
-            ) {
-                Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Err(Refusal::UnknownProxy)?,
-                verified => verified?,
-            }
-            return verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion());
+            return self.verify_proxy(certificate, intermediates, name, now);
         }
+
         // Only nodes expect a certain node. Clients have credentials instead of a cluster key.
         let name = name.to_str();
-        let refusal = match (
-            self.verify(certificate, intermediates, now),
-            name.strip_prefix(NODE).filter(|_| !self.is_of_client),
-        ) {
+        let expected = name.strip_prefix(NODE).filter(|_| !self.is_of_client);
+        let refusal = match (self.verify(certificate, intermediates, now), expected) {
             (Ok(found), Some(expected)) if expected != ANY_NODE && expected != found.to_string() => {
                 Refusal::OtherNode { found, expected: expected.to_owned() }
             }

@@ -67,7 +67,9 @@ fn variant_name(field: &FieldDescriptor) -> String {
 
 /// Converts `line_added` to `LineAdded`.
 fn camel_case(name: &str) -> String {
-    let word =
-        |word: &str| word.chars().take(1).flat_map(char::to_uppercase).chain(word.chars().skip(1)).collect::<String>();
-    name.split('_').map(word).collect()
+    name.split('_').map(capitalize).collect()
+}
+
+fn capitalize(word: &str) -> String {
+    word.chars().take(1).flat_map(char::to_uppercase).chain(word.chars().skip(1)).collect()
 }

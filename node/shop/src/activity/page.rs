@@ -1,7 +1,7 @@
 //! The console page of activity: counts of events for each of the last days.
 use askama::Template;
 use corduroy::axum::response::Response;
-use corduroy::console::{Count, PageRequest};
+use corduroy::console::{Count, PageError, PageRequest};
 use futures::future;
 use jiff::{Timestamp, ToSpan as _, civil::Date, tz::TimeZone};
 use serde::Deserialize;
@@ -40,27 +40,41 @@ struct DayCounter {
     quantity: u64,
 }
 
+/// The response of `/activities/{date}`, with its date.
+struct DayResponse {
+    date: Date,
+    counters: Vec<DayCounter>,
+}
+
 pub(crate) async fn page(request: PageRequest) -> Response {
     let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
-    let day = |before: i64| {
-        let request = &request;
-        let date = today.saturating_sub(before.days());
-        // Slightly old data is enough: past days hardly change, and the page is refreshed regularly.
-        async move { Ok((date, request.get_stale::<Vec<DayCounter>>(&format!("/activities/{date}")).await?)) }
-    };
-    let content = future::try_join_all((0..DAYS).map(day)).await.map(|found| {
+    let reads = (0..DAYS).map(|before: i64| read_day(&request, today.saturating_sub(before.days())));
+    let content = future::try_join_all(reads).await.map(Page::new);
+    request.show("Activity", content)
+}
+
+async fn read_day(request: &PageRequest, date: Date) -> Result<DayResponse, PageError> {
+    // Slightly old data is enough: past days hardly change, and the page is refreshed regularly.
+    let counters = request.get_stale::<Vec<DayCounter>>(&format!("/activities/{date}")).await?;
+    Ok(DayResponse { date, counters })
+}
+
+impl Page {
+    /// Creates the page from the responses for all days, newest first.
+    fn new(responses: Vec<DayResponse>) -> Self {
         let mut types = BTreeMap::new();
-        let day = |(date, counters): (Date, Vec<DayCounter>)| {
-            let quantities = counters.into_iter().map(|counter| {
+        let mut days = Vec::new();
+        for DayResponse { date, counters } in responses {
+            let mut quantities = BTreeMap::new();
+            for counter in counters {
                 types.insert(counter.activity_type_code.clone(), counter.activity_type_name);
-                (counter.activity_type_code, counter.quantity)
-            });
-            Day { date, quantities: quantities.collect() }
-        };
-        let mut days: Vec<Day> = found.into_iter().map(day).collect();
+                quantities.insert(counter.activity_type_code, counter.quantity);
+            }
+            days.push(Day { date, quantities });
+        }
+
         // The chart begins at the day before the first activity.
         days.truncate(days.iter().rposition(|day| !day.quantities.is_empty()).map_or(1, |oldest| oldest + 2));
         Page { days, types }
-    });
-    request.show("Activity", content)
+    }
 }

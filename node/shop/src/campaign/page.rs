@@ -41,20 +41,27 @@ pub(crate) async fn page(request: PageRequest) -> Response {
             request.get::<Vec<Entry>>("/events/live"),
         )
         .await?;
-        let ids = |live: Vec<Entry>| live.into_iter().map(|entry| entry.id).collect::<BTreeSet<_>>();
-        let (live, live_events) = (ids(live), ids(live_events));
+
+        let live = collect_ids(live);
+        let live_events = collect_ids(live_events);
+
         let mut campaigns: Vec<Campaign> = campaigns
             .into_iter()
             .map(|campaign| Campaign { is_live: live.contains(&campaign.id), campaign, events: Vec::new() })
             .collect();
         for event in events {
             let is_live = live_events.contains(&event.id);
-            let own = campaigns.iter_mut().find(|own| Some(own.campaign.id) == event.campaign_event_id);
-            if let Some(own) = own {
-                own.events.push((event, is_live));
+            let row = campaigns.iter_mut().find(|row| Some(row.campaign.id) == event.campaign_event_id);
+            if let Some(row) = row {
+                row.events.push((event, is_live));
             }
         }
+
         Ok(Page { list: List { rows: campaigns, next: None } })
     };
     request.show("Campaigns", content.await)
+}
+
+fn collect_ids(entries: Vec<Entry>) -> BTreeSet<u64> {
+    entries.into_iter().map(|entry| entry.id).collect()
 }

@@ -24,6 +24,7 @@ impl ShopConfig {
     pub fn read(reader: &mut SettingsReader) -> Self {
         let default = ShopConfig::default();
         let settings = rules(reader, default.settings);
+
         let delivery_partitions = reader.number("delivery.partitions", default.delivery_partitions, PARTITIONS);
         if let Some(capacity) = settings.delivery_capacity
             && delivery_partitions != 1
@@ -31,11 +32,13 @@ impl ShopConfig {
             let problem = "needs delivery.partitions = 1: only one partition can count the deliveries of a day";
             reader.refuse("delivery.capacity_per_day", capacity, problem);
         }
+
         let campaign_partitions = reader.get("campaign.partitions").unwrap_or(default.campaign_partitions);
         if campaign_partitions != 1 {
             let problem = "must be 1: only one partition can assign the ids of campaigns";
             reader.refuse("campaign.partitions", campaign_partitions, problem);
         }
+
         ShopConfig {
             settings,
             partitions: reader.number("order.partitions", default.partitions, PARTITIONS),
@@ -80,7 +83,7 @@ fn strategies(reader: &mut SettingsReader, default: &[Strategy]) -> Vec<Strategy
     STRATEGIES.into_iter().filter(|strategy| enabled.iter().any(|name| name == strategy.name)).collect()
 }
 
-/// Some of the `known` names.
+/// Reads a list of names, and refuses a name that is not among the `known` ones.
 fn choices(reader: &mut SettingsReader, key: &'static str, default: Vec<String>, known: &[&str]) -> Vec<String> {
     let names = reader.names(key, default);
     if let Some(unknown) = names.iter().find(|name| !known.contains(&name.as_str())) {

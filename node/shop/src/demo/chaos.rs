@@ -17,7 +17,7 @@ const TOPIC: &str = "order";
 pub(super) const KILL_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for the election of new leaders.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Minimum time without the killed node after the election. A second election in it counts for the longest gap.
+/// Minimum time without the killed node after the election. A second election in this time counts for the longest gap.
 const MIN_DOWNTIME: Duration = Duration::from_secs(1);
 /// Time until some checkout succeeds, also while a node is down.
 const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -82,9 +82,11 @@ pub(super) async fn kill_leader(cluster: &mut Cluster, stats: &Stats, before: &[
     let led: BTreeSet<u32> =
         leaders.iter().filter(|(_, leader)| **leader == victim).map(|(partition, _)| *partition).collect();
     let others = cluster.ids().into_iter().filter(|id| *id != victim).map(|id| cluster.node(id).admin()).collect();
+
     let counted: u64 = before.iter().map(Kill::paid).sum();
     let paid_before = stats.paid_orders() - counted;
     let address = cluster.node(victim).admin();
+
     stats.start_response_times(leaders.len() as u32);
     let killed_at = Instant::now();
     let electing = timeout(ELECTION_TIMEOUT, elections::watch(admin, others, TOPIC, led, killed_at));
@@ -92,38 +94,48 @@ pub(super) async fn kill_leader(cluster: &mut Cluster, stats: &Stats, before: &[
     killed?;
     let late = |_| Failure::refused(format!("no new leader {ELECTION_TIMEOUT:?} after node {victim} was killed"));
     let elected = elected.map_err(late)?;
+
     sleep(MIN_DOWNTIME).await;
     until_checkout(stats, stats.paid_orders()).await?;
+
     let responses = stats.take_response_times();
     let now = Instant::now();
-    let milliseconds = |time: Duration| rounded(time.as_secs_f64() * 1000.0);
-    let gap = |(partition, new_leader): (u32, elections::NewLeader)| Gap {
-        partition: format!("{TOPIC}/{partition}"),
-        leader: victim,
-        led_by: new_leader.node,
-        led_after_ms: milliseconds(new_leader.after),
-        longest_gap_ms: milliseconds(gap::longest(
-            responses.get(&partition).map_or(&[], Vec::as_slice),
-            killed_at,
-            now,
-        )),
-    };
-    let gaps = elected.into_iter().map(gap).collect();
-    cluster.start(victim)?;
+    let mut gaps = Vec::new();
+    for (partition, new_leader) in elected {
+        let times = responses.get(&partition).map(Vec::as_slice).unwrap_or_default();
+        gaps.push(Gap {
+            partition: format!("{TOPIC}/{partition}"),
+            leader: victim,
+            led_by: new_leader.node,
+            led_after_ms: to_milliseconds(new_leader.after),
+            longest_gap_ms: to_milliseconds(gap::longest(times, killed_at, now)),
+        });
+    }
+
+    restart(cluster, victim, &address).await?;
+    Ok(Kill { leader: victim, gaps, paid_before, paid_meanwhile: stats.paid_orders() - counted - paid_before })
+}
+
+/// Starts a killed node again, and waits until it is ready. `address` is its admin address.
+async fn restart(cluster: &mut Cluster, node: u64, address: &str) -> Result<(), Failure> {
+    cluster.start(node)?;
+
     let admin = cluster.admin()?;
     let ready = async {
-        while !admin.node_status(&address).await.is_ok_and(|status| status.ready) {
+        while !admin.node_status(address).await.is_ok_and(|status| status.ready) {
             sleep(POLL_INTERVAL).await;
         }
     };
     tokio::select! {
         ready = timeout(RESTART_TIMEOUT, ready) => {
-            let late = |_| Failure::refused(format!("node {victim} was not ready within {RESTART_TIMEOUT:?}"));
-            ready.map_err(late)?;
+            ready.map_err(|_| Failure::refused(format!("node {node} was not ready within {RESTART_TIMEOUT:?}")))
         }
-        failure = cluster.node_failure() => return Err(failure),
+        failure = cluster.node_failure() => Err(failure),
     }
-    Ok(Kill { leader: victim, gaps, paid_before, paid_meanwhile: stats.paid_orders() - counted - paid_before })
+}
+
+fn to_milliseconds(time: Duration) -> f64 {
+    rounded(time.as_secs_f64() * 1000.0)
 }
 
 /// Resolves when there are more acknowledged checkouts than `paid`.

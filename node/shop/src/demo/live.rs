@@ -27,6 +27,7 @@ impl StatusLine {
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks.tick().await;
+
         loop {
             ticks.tick().await;
             let line = text(&stats.take_recent());

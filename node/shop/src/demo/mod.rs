@@ -95,6 +95,7 @@ pub(crate) fn run(args: Args, format: Option<Format>) -> Result<(), Failure> {
         let outcome = run_shop(&args, &mut cluster, &mut signals).await;
         cluster.stop().await;
         let report = outcome?;
+
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&report)?,
@@ -116,6 +117,7 @@ async fn run_shop(args: &Args, cluster: &mut Cluster, signals: &mut Signals) -> 
         Ok::<_, Failure>(shop)
     };
     let shop = unless_interrupted(signals, opening).await?;
+
     let status_line = StatusLine::new();
     let began = Instant::now();
     let mut customers = Customers::start(&shop, &stats);
@@ -125,12 +127,14 @@ async fn run_shop(args: &Args, cluster: &mut Cluster, signals: &mut Signals) -> 
     status_line.finish();
     let kills = outcome?;
     let seconds = began.elapsed().as_secs();
+
     eprintln!("auditing the logs");
     let closing = async {
         customers.stop().await?;
         Ok(Ledger::read(cluster).await?.audit(&stats.expectation(), shop.remaining().await?))
     };
     let audit = unless_interrupted(signals, closing).await?;
+
     let total = stats.total();
     let counted = kills.iter().map(Kill::paid).sum::<u64>();
     Ok(Report {
@@ -165,6 +169,7 @@ async fn run_traffic(
         }
     };
     tokio::pin!(over);
+
     let mut kills: Vec<Kill> = Vec::new();
     loop {
         let counted = kills.iter().map(Kill::paid).sum();
@@ -181,11 +186,13 @@ async fn run_traffic(
             failure = customers.failure() => return Err(failure),
             () = steady => {}
         }
-        // Not interrupted when the time is up: the audit needs all nodes.
+
+        // A kill is not interrupted when the time is up, because the audit needs all nodes.
         let kill = chaos::kill_leader(cluster, stats, &kills).await?;
         kill.gaps.iter().for_each(|gap| status_line.print(&gap.to_string()));
         kills.push(kill);
     }
+
     if !kills.is_empty() {
         sleep(chaos::KILL_INTERVAL).await;
         chaos::until_checkout(stats, kills.iter().map(Kill::paid).sum()).await?;

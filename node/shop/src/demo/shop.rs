@@ -15,7 +15,7 @@ const CONCURRENCY: usize = 16;
 const CREDIT: i64 = 50_000;
 /// Prices of the items, in multiples of [`PRICE_STEP`].
 const PRICES: std::ops::RangeInclusive<i64> = 1..=12;
-/// Cents.
+/// Difference between two prices, in cents.
 const PRICE_STEP: i64 = 495;
 
 /// An item of the shop.
@@ -38,21 +38,32 @@ impl Shop {
     /// Creates a user per customer, and the items.
     pub(super) async fn open(http: HttpClient, customers: u32, stats: &Stats) -> Result<Self, Failure> {
         let shop = Shop { http, users: Arc::default(), items: Arc::default() };
-        let user = async |number: u32| {
-            let id = shop.create(number as usize, "/payment/create_user", "user_id").await?;
-            shop.add_credit(&id, stats).await.map(|()| id)
-        };
-        let item = async |price: i64| {
-            let path = format!("/stock/item/create/{}", price * PRICE_STEP);
-            let id = shop.create(price as usize, &path, "item_id").await?;
-            // The cheapest item is often out of stock.
-            let item = Item { id, restock: if price == *PRICES.start() { 20 } else { 1000 } };
-            shop.add_pieces(&item, stats).await.map(|()| item)
-        };
-        let users = stream::iter(0..customers).map(user).buffer_unordered(CONCURRENCY).try_collect::<Vec<_>>();
-        let items = stream::iter(PRICES).map(item).buffer_unordered(CONCURRENCY).try_collect::<Vec<_>>();
+
+        let users = stream::iter(0..customers).map(|number| shop.create_user(number, stats));
+        let users = users.buffer_unordered(CONCURRENCY).try_collect::<Vec<_>>();
+        let items = stream::iter(PRICES).map(|price| shop.create_item(price, stats));
+        let items = items.buffer_unordered(CONCURRENCY).try_collect::<Vec<_>>();
         let (users, items) = tokio::try_join!(users, items).map_err(Failure::refused)?;
+
         Ok(Shop { users: users.into(), items: items.into(), ..shop })
+    }
+
+    /// Creates a user with credit, and returns its id.
+    async fn create_user(&self, number: u32, stats: &Stats) -> Result<String, Failure> {
+        let id = self.create(number as usize, "/payment/create_user", "user_id").await?;
+        self.add_credit(&id, stats).await?;
+        Ok(id)
+    }
+
+    /// Creates an item with stock. `price` is in multiples of [`PRICE_STEP`].
+    async fn create_item(&self, price: i64, stats: &Stats) -> Result<Item, Failure> {
+        let path = format!("/stock/item/create/{}", price * PRICE_STEP);
+        let id = self.create(price as usize, &path, "item_id").await?;
+
+        // The cheapest item is often out of stock.
+        let item = Item { id, restock: if price == *PRICES.start() { 20 } else { 1000 } };
+        self.add_pieces(&item, stats).await?;
+        Ok(item)
     }
 
     /// Sends a request under a new idempotency key until a node gives a final response. Begins with node number `node`.
@@ -75,7 +86,7 @@ impl Shop {
         self.request(node, method, path, None).await?.success(path).map_err(Failure::refused)
     }
 
-    /// Creates something, and returns its id from the field `id` of the response.
+    /// Creates a user or an item, and returns its id from the field `id` of the response.
     async fn create(&self, node: usize, path: &str, id: &str) -> Result<String, Failure> {
         let created = self.request_ok(node, "POST", path).await?;
         created[id].as_str().map(str::to_owned).ok_or_else(|| Failure::refused(format!("{path}: no {id} in {created}")))

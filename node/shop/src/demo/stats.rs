@@ -19,13 +19,13 @@ pub(super) struct Stats(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// For the audit.
+    /// What the audit has to find in the logs.
     expectation: Expectation,
     /// Since the start.
     total: Counters,
     /// Since the last call of [`Stats::take_recent`].
     recent: Counters,
-    /// `None`: not recorded.
+    /// `None`: response times are not being recorded.
     response_times: Option<ResponseTimes>,
 }
 

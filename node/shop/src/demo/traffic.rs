@@ -36,8 +36,14 @@ impl Customers {
     pub(super) fn start(shop: &Shop, stats: &Arc<Stats>) -> Self {
         let mut customers = Customers { tasks: JoinSet::new(), stopping: Arc::default() };
         for (number, user) in shop.users.iter().enumerate() {
-            let (shop, stats, user, stopping) = (shop.clone(), stats.clone(), user.clone(), customers.stopping.clone());
-            let mut customer = Customer { shop, stats, user, node: number, delivered: None };
+            let mut customer = Customer {
+                shop: shop.clone(),
+                stats: stats.clone(),
+                user: user.clone(),
+                node: number,
+                delivered: None,
+            };
+            let stopping = customers.stopping.clone();
             customers.tasks.spawn(async move {
                 while !stopping.load(Ordering::Relaxed) {
                     customer.visit().await?;
@@ -80,7 +86,7 @@ struct Customer {
     user: String,
     /// Number of the last node that got a request. The next request goes to the next node.
     node: usize,
-    /// Order that was delivered at the last visit. It may have earned a voucher.
+    /// Order that was delivered at the last visit. The order may have earned a voucher.
     delivered: Option<String>,
 }
 
@@ -89,11 +95,13 @@ impl Customer {
         if let Some(order) = self.delivered.take() {
             self.redeem(&order).await?;
         }
+
         let items = self.shop.items.clone();
         let some_item = || &items[random_range(0..items.len())];
         for _ in 0..random_range(1..4) {
             self.request_ok("GET", &format!("/stock/find/{}", some_item().id)).await?;
         }
+
         let created = self.request_ok("POST", &format!("/orders/create/{}", self.user)).await?;
         let order = created["order_id"]
             .as_str()
@@ -104,6 +112,7 @@ impl Customer {
             self.request_ok("POST", &path).await?;
             self.stats.record_response(order);
         }
+
         if self.check_out(order).await? && random_range(0..2) == 0 {
             self.request_ok("POST", &format!("/orders/deliver/{order}")).await?;
             self.stats.record_delivered();
@@ -118,6 +127,7 @@ impl Customer {
         let began = Instant::now();
         let response = self.request("POST", &path, None).await?;
         self.stats.record_response(order);
+
         let problem = response.problem();
         match (response.status, problem) {
             (200, _) => {
@@ -135,6 +145,7 @@ impl Customer {
             (409, "checkout-timeout") => {}
             _ => return Err(Failure::refused(response.unexpected(&path))),
         }
+
         self.stats.record_refused(problem, began.elapsed());
         Ok(false)
     }

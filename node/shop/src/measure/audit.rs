@@ -115,22 +115,28 @@ impl Ledger {
     pub fn audit(&self, expectation: &Expectation, left: Amounts) -> AuditResult {
         let is_lost = |order: &&String| self.0.get(*order).is_none_or(|entry| entry.confirmed == 0);
         let lost: Vec<&String> = expectation.paid.iter().filter(is_lost).collect();
-        let orders =
-            |test: fn(&OrderEntry) -> bool| self.0.iter().filter(move |(_, entry)| test(entry)).map(|(order, _)| order);
-        let doubled: Vec<&String> = orders(OrderEntry::is_doubled).collect();
-        let unpaid: Vec<&String> = orders(|entry| !entry.is_doubled() && !entry.is_settled()).collect();
-        let taken = |of: fn(&Amounts) -> i64| self.0.values().map(|entry| of(&entry.taken)).sum::<i64>();
+        let doubled: Vec<&String> = self.orders_where(OrderEntry::is_doubled).collect();
+        let unpaid: Vec<&String> = self.orders_where(|entry| !entry.is_doubled() && !entry.is_settled()).collect();
+
+        let money_taken: i64 = self.0.values().map(|entry| entry.taken.money).sum();
+        let pieces_taken: i64 = self.0.values().map(|entry| entry.taken.pieces).sum();
+
         AuditResult {
             acknowledged: expectation.paid.len(),
-            confirmed: orders(|entry| entry.confirmed > 0).count(),
+            confirmed: self.orders_where(|entry| entry.confirmed > 0).count(),
             found: expectation.paid.len() - lost.len(),
             lost: lost.len(),
             doubled: doubled.len(),
             unpaid: unpaid.len(),
-            money_missing: expectation.added.money - taken(|amounts| amounts.money) - left.money,
-            pieces_missing: expectation.added.pieces - taken(|amounts| amounts.pieces) - left.pieces,
+            money_missing: expectation.added.money - money_taken - left.money,
+            pieces_missing: expectation.added.pieces - pieces_taken - left.pieces,
             orders: lost.into_iter().chain(doubled).chain(unpaid).take(MAX_ORDERS).cloned().collect(),
         }
+    }
+
+    /// The ids of the orders that pass a test.
+    fn orders_where(&self, test: fn(&OrderEntry) -> bool) -> impl Iterator<Item = &String> {
+        self.0.iter().filter(move |(_, entry)| test(entry)).map(|(order, _)| order)
     }
 }
 
@@ -145,7 +151,7 @@ pub struct AuditResult {
     pub confirmed: usize,
     /// Acknowledged checkouts that are confirmed in the log.
     pub found: usize,
-    /// Acknowledged checkouts that are not.
+    /// Acknowledged checkouts that are not confirmed in the log.
     pub lost: usize,
     /// Orders that were confirmed or paid more than once.
     pub doubled: usize,
@@ -153,7 +159,7 @@ pub struct AuditResult {
     pub unpaid: usize,
     /// Cents that were added, and are neither taken nor left. Negative: there are more than were added.
     pub money_missing: i64,
-    /// The same for pieces.
+    /// Pieces that were added, and are neither taken nor left.
     pub pieces_missing: i64,
     /// The first lost, doubled and unpaid orders.
     pub orders: Vec<String>,

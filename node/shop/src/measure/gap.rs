@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 pub fn longest(times: &[Instant], from: Instant, until: Instant) -> Duration {
     let first_after = times.partition_point(|time| *time <= from);
     let mut previous = first_after.checked_sub(1).map_or(from, |before| times[before]);
+
     let mut longest = Duration::ZERO;
     for time in &times[first_after..] {
         if previous >= until {
@@ -15,6 +16,7 @@ pub fn longest(times: &[Instant], from: Instant, until: Instant) -> Duration {
         longest = longest.max(*time - previous);
         previous = *time;
     }
+
     longest.max(until.saturating_duration_since(previous))
 }
 

@@ -6,9 +6,9 @@ use tokio::time::sleep;
 
 /// Time for the services to process all events.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Pause between two looks at the services.
+/// Pause between two polls of the services.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Number of successive looks without a change after which the services are idle.
+/// Number of successive polls without a change after which the services are idle.
 const IDLE_POLLS: u32 = 5;
 
 /// Resolves when every partition of a service has processed all events of its sources, and no new ones arrive. `nodes`
@@ -31,6 +31,7 @@ pub async fn until_idle(admin: &Admin, nodes: &[String]) -> Result<(), Failure> 
             }
         }
         now.sort_by_cached_key(|read| (read.name.clone(), read.partition, read.topic.clone(), read.source));
+
         let is_done = silent == 0 && !now.is_empty() && now.iter().all(|read| read.lag == Some(0));
         quiet = if is_done && now == before { quiet + 1 } else { 0 };
         if began.elapsed() > TIMEOUT {
@@ -39,6 +40,7 @@ pub async fn until_idle(admin: &Admin, nodes: &[String]) -> Result<(), Failure> 
                 "the services have not processed all events within {TIMEOUT:?}: {silent} nodes are silent, {now:?}"
             )));
         }
+
         before = now;
         sleep(POLL_INTERVAL).await;
     }

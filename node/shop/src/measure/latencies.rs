@@ -47,12 +47,7 @@ impl Latencies {
 
     /// All quantiles in one line: `p50 0.281  p90 0.310 ... ms (1000 samples)`.
     pub fn text(&self) -> String {
-        let one = |(name, quantile): &(&str, f64)| match self.milliseconds(*quantile) {
-            time @ ..10.0 => format!("{name} {time:.3}"),
-            time @ ..100.0 => format!("{name} {time:.1}"),
-            time => format!("{name} {time:.0}"),
-        };
-        let all: Vec<String> = QUANTILES.iter().map(one).collect();
+        let all = QUANTILES.map(|(name, quantile)| format_quantile(name, self.milliseconds(quantile)));
         format!("{} ms ({} samples)", all.join("  "), self.count())
     }
 }
@@ -65,6 +60,15 @@ impl Serialize for Latencies {
         }
         map.serialize_entry("count", &self.count())?;
         map.end()
+    }
+}
+
+/// Formats a quantile. Longer times have fewer decimal places.
+fn format_quantile(name: &str, milliseconds: f64) -> String {
+    match milliseconds {
+        time @ ..10.0 => format!("{name} {time:.3}"),
+        time @ ..100.0 => format!("{name} {time:.1}"),
+        time => format!("{name} {time:.0}"),
     }
 }
 

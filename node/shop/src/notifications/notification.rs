@@ -78,47 +78,60 @@ impl Filter {
     pub(crate) fn for_record(&self, topic: &str, partition: u32, record: &Record) -> Vec<Notification> {
         let content = if topic == "account" { read_customer_event(record) } else { read_order_event(record) };
         let Some(EventContent { aggregate_id, customer_id, seq, subjects, data }) = content else { return Vec::new() };
+
         let named = subjects
             .into_iter()
             .flat_map(|subject| if self.reservation { reservation_names(subject) } else { vec![plain(subject)] });
-        let notification =
-            |(n, (subject, name, resource)): (usize, (&'static Subject, &'static str, &'static str))| Notification {
-                id: format!("{partition}-{}-{n}", record.offset),
-                aggregate_id: aggregate_id.clone(),
-                resource,
-                operation: match name {
-                    "ORDER_CREATE" => "CREATE",
-                    "ORDER_PLACED_SUCCESS" | "ORDER_CREATED" => "CREATED",
-                    _ => "UPDATED",
-                },
-                r#type: if subject.is_command { "COMMAND" } else { "EVENT" },
-                subject: name,
-                aliases: if self.reservation { &[] } else { subject.aliases },
-                customer_id: customer_id.clone(),
-                seq,
-                data: data.clone(),
-                position: String::new(),
-            };
-        named.enumerate().map(notification).filter(|notification| self.matches(notification)).collect()
+        let notifications = named.enumerate().map(|(n, NamedSubject { subject, name, resource })| Notification {
+            id: format!("{partition}-{}-{n}", record.offset),
+            aggregate_id: aggregate_id.clone(),
+            resource,
+            operation: operation(name),
+            r#type: if subject.is_command { "COMMAND" } else { "EVENT" },
+            subject: name,
+            aliases: if self.reservation { &[] } else { subject.aliases },
+            customer_id: customer_id.clone(),
+            seq,
+            data: data.clone(),
+            position: String::new(),
+        });
+        notifications.filter(|notification| self.matches(notification)).collect()
     }
 }
 
-/// A subject, the name it is sent with, and the resource it concerns.
-type NamedSubject = (&'static Subject, &'static str, &'static str);
+/// A subject as it is sent.
+struct NamedSubject {
+    subject: &'static Subject,
+    /// The name in the notification. A profile may rename the subject.
+    name: &'static str,
+    /// The resource that the notification concerns.
+    resource: &'static str,
+}
 
 fn plain(subject: &'static Subject) -> NamedSubject {
-    (subject, subject.name, resource(subject.name))
+    NamedSubject { subject, name: subject.name, resource: resource(subject.name) }
 }
 
 /// The messages of the `reservation` profile for a subject. Most subjects have none.
 fn reservation_names(subject: &'static Subject) -> Vec<NamedSubject> {
     match subject.name {
         "ORDER_CREATE" => vec![plain(subject)],
-        "ORDER_PLACED_SUCCESS" => vec![(subject, "ORDER_CREATED", "ORDER")],
+        "ORDER_PLACED_SUCCESS" => vec![NamedSubject { subject, name: "ORDER_CREATED", resource: "ORDER" }],
         "INVENTORY_UPDATE_SUCCESS" => {
-            vec![(subject, "INVENTORY_RESERVED", "INVENTORY"), (subject, "INVENTORY_RESERVED", "ORDER")]
+            vec![
+                NamedSubject { subject, name: "INVENTORY_RESERVED", resource: "INVENTORY" },
+                NamedSubject { subject, name: "INVENTORY_RESERVED", resource: "ORDER" },
+            ]
         }
         _ => Vec::new(),
+    }
+}
+
+fn operation(name: &str) -> &'static str {
+    match name {
+        "ORDER_CREATE" => "CREATE",
+        "ORDER_PLACED_SUCCESS" | "ORDER_CREATED" => "CREATED",
+        _ => "UPDATED",
     }
 }
 
@@ -145,6 +158,7 @@ fn read_order_event(record: &Record) -> Option<EventContent> {
     if subjects.is_empty() {
         return None;
     }
+
     let data = Decoder::of::<Order>().event(&record.value).data;
     let customer = data["customer"].as_str().or(data["attempt"]["customer"].as_str()).unwrap_or_default();
     let aggregate_id = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default()).into_owned();
@@ -157,6 +171,7 @@ fn read_customer_event(record: &Record) -> Option<EventContent> {
         Event::Customer(event) => event,
         Event::Seeded(_) => return None,
     };
+
     let subjects: Vec<_> = event.subjects.iter().filter_map(|name| subjects::find(name)).collect();
     let data = Decoder::of::<Account>().event(&record.value).data;
     let aggregate_id = event.order.map(|order| order.id).unwrap_or_default();

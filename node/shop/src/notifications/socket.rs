@@ -37,8 +37,24 @@ const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Maximum size of a message from the client, in bytes. Its messages are ignored.
 const MAX_MESSAGE: usize = 4 << 10;
 
-/// A record of which the client has received only some notifications: partition, offset, and number of the last one.
-type PartialRecord = Option<(u32, u64, usize)>;
+/// A record of which the client has received only some notifications.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PartialRecord {
+    partition: u32,
+    offset: u64,
+    /// Number of the last notification that the client has received.
+    received: usize,
+}
+
+impl PartialRecord {
+    fn parse(partition: &str, offset: &str, received: &str) -> Option<Self> {
+        Some(PartialRecord {
+            partition: partition.parse().ok()?,
+            offset: offset.parse().ok()?,
+            received: received.parse().ok()?,
+        })
+    }
+}
 
 /// The notifications of one client.
 struct NotificationStream {
@@ -46,7 +62,7 @@ struct NotificationStream {
     records: streams::RecordStream,
     filter: Filter,
     position: Position,
-    partial: PartialRecord,
+    partial: Option<PartialRecord>,
     /// The last restore of the cluster.
     restore_id: u64,
     /// Notifications about records that were read, but not sent yet.
@@ -79,6 +95,23 @@ struct NotificationQuery {
     profile: Option<String>,
 }
 
+impl NotificationQuery {
+    fn filter(&self) -> Result<Filter, Problem> {
+        let mut filter = Filter { customer: self.customer.clone(), order: self.order.clone(), ..Filter::default() };
+        for name in self.subjects.iter().flat_map(|names| names.split(',')) {
+            let unknown = || Problem::rule("subjects", format!("unknown subject {name}"));
+            filter.subjects.push(subjects::find(name.trim()).ok_or_else(unknown)?.name);
+        }
+
+        match self.profile.as_deref() {
+            None => {}
+            Some("reservation") => filter.reservation = true,
+            Some(_) => return Err(Problem::rule("profile", "unknown profile: expected reservation")),
+        }
+        Ok(filter)
+    }
+}
+
 async fn notifications(
     orders: Caller<Order>,
     State(refused): State<RefusedOrders>,
@@ -105,16 +138,7 @@ async fn open_stream(
     query: NotificationQuery,
     log: &Log,
 ) -> Result<NotificationStream, Problem> {
-    let mut filter = Filter { customer: query.customer, order: query.order, ..Filter::default() };
-    for name in query.subjects.iter().flat_map(|names| names.split(',')) {
-        let subject = subjects::find(name.trim());
-        filter.subjects.push(subject.ok_or_else(|| Problem::rule("subjects", format!("unknown subject {name}")))?.name);
-    }
-    match query.profile.as_deref() {
-        None => {}
-        Some("reservation") => filter.reservation = true,
-        Some(_) => return Err(Problem::rule("profile", "unknown profile: expected reservation")),
-    }
+    let filter = query.filter()?;
 
     let topic = if filter.customer.is_some() { "account" } else { "order" };
     orders.require(Right::Read(topic))?;
@@ -124,6 +148,7 @@ async fn open_stream(
             Problem::new(ProblemKind::NO_QUORUM, format!("topic {topic} does not exist")).with("partition", topic)
         );
     }
+
     // All events of a customer are in one partition.
     let partitions = match &filter.customer {
         Some(customer) => vec![partition_of(customer, count)],
@@ -132,28 +157,38 @@ async fn open_stream(
 
     let (position, partial) = match query.after.as_deref() {
         None => (ends(log, topic, &partitions).await?, None),
-        Some(text) => {
-            let streams::PositionText { position: text, restore_id } = split_restore_id(text);
-            let (position, partial) = after(text, &partitions)
-                .ok_or_else(|| Problem::malformed("after", "expected a position, or an id if `customer` is given"))?;
-            // The id of a notification has no colon, and does not say which restore it belongs to.
-            if text.contains(':') {
-                let mut received = position.clone();
-                if let Some((partition, offset, _)) = partial {
-                    received.advance(partition, offset);
-                }
-                check_not_lost(log, topic, &partitions, &received, restore_id, "after")?;
-            }
-            check_not_past_end(log, topic, &partitions, &position, "after").await?;
-            check_kept(log, topic, &partitions, &position).await?;
-            (position, partial)
-        }
+        Some(text) => resume(log, topic, &partitions, text).await?,
     };
 
     let records = streams::follow(log, topic, &partitions, &position, streams::OnTrim::Fail);
     let records = records.map_err(|error| Problem::of_read(&error, topic))?;
     let restore_id = log.restore_id().map_err(|error| Problem::of_read(&error, topic))?;
     Ok(NotificationStream { topic, records, filter, position, partial, restore_id, waiting: VecDeque::new() })
+}
+
+/// Parses `after`, and checks that the log can continue there.
+async fn resume(
+    log: &Log,
+    topic: &str,
+    partitions: &[u32],
+    text: &str,
+) -> Result<(Position, Option<PartialRecord>), Problem> {
+    let streams::PositionText { position: text, restore_id } = split_restore_id(text);
+    let (position, partial) = after(text, partitions)
+        .ok_or_else(|| Problem::malformed("after", "expected a position, or an id if `customer` is given"))?;
+
+    // The id of a notification has no colon, and does not say which restore it belongs to.
+    if text.contains(':') {
+        let mut received = position.clone();
+        if let Some(partial) = partial {
+            received.advance(partial.partition, partial.offset);
+        }
+        check_not_lost(log, topic, partitions, &received, restore_id, "after")?;
+    }
+    check_not_past_end(log, topic, partitions, &position, "after").await?;
+    check_kept(log, topic, partitions, &position).await?;
+
+    Ok((position, partial))
 }
 
 /// Refuses a position before the start of a partition, because the client would miss notifications.
@@ -173,26 +208,27 @@ async fn check_kept(log: &Log, topic: &str, partitions: &[u32], position: &Posit
 /// Parses `after`: what the client has received. It is the position of a notification, which may be between two
 /// notifications about the same record (`0:17,1:20-0`). If a single partition is read, it can also be the id of a
 /// notification.
-fn after(text: &str, partitions: &[u32]) -> Option<(Position, PartialRecord)> {
-    let part = |partition: &str, offset: &str, number: &str| {
-        Some((partition.parse::<u32>().ok()?, offset.parse::<u64>().ok()?, number.parse::<usize>().ok()?))
-    };
+fn after(text: &str, partitions: &[u32]) -> Option<(Position, Option<PartialRecord>)> {
     let parts: Vec<&str> = text.split('-').collect();
     let (whole, partial) = match parts[..] {
-        [partition, offset, number] if partitions.len() == 1 => (String::new(), Some(part(partition, offset, number)?)),
+        [partition, offset, number] if partitions.len() == 1 => {
+            (String::new(), Some(PartialRecord::parse(partition, offset, number)?))
+        }
         [received, number] if !received.is_empty() => {
             let (before, last) = received.rsplit_once(',').unwrap_or(("", received));
             let (partition, offset) = last.split_once(':')?;
-            (before.to_owned(), Some(part(partition, offset, number)?))
+            (before.to_owned(), Some(PartialRecord::parse(partition, offset, number)?))
         }
         _ if text.is_empty() => return None,
         _ => (text.to_owned(), None),
     };
+
     let mut position = Position::parse(&whole, None)?;
-    if let Some((partition, offset, _)) = partial {
-        position.start_at(partition, offset);
+    if let Some(partial) = partial {
+        position.start_at(partial.partition, partial.offset);
     }
-    let is_here = partial.is_none_or(|(partition, ..)| partitions.contains(&partition));
+
+    let is_here = partial.is_none_or(|partial| partitions.contains(&partial.partition));
     (is_here && position.is_within(partitions)).then_some((position, partial))
 }
 
@@ -207,14 +243,12 @@ impl NotificationStream {
         while self.waiting.is_empty() {
             let streams::PartitionRecord { partition, record } = self.records.next().await?.ok()?;
             let mut notifications = self.filter.for_record(self.topic, partition, &record);
-            if let Some((_, _, received)) =
-                self.partial.take_if(|(of, offset, _)| (*of, *offset) == (partition, record.offset))
+            if let Some(partial) =
+                self.partial.take_if(|partial| partial.partition == partition && partial.offset == record.offset)
             {
-                let is_new = |notification: &Notification| {
-                    notification.id.rsplit('-').next().and_then(|n| n.parse().ok()).is_none_or(|n: usize| n > received)
-                };
-                notifications.retain(is_new);
+                notifications.retain(|notification| is_after(notification, partial.received));
             }
+
             // A client that disconnects between two notifications about one record resumes between them.
             let last = notifications.len().saturating_sub(1);
             let before = self.position.without(partition);
@@ -235,6 +269,12 @@ impl NotificationStream {
     }
 }
 
+/// Whether a notification follows the one with this number, among the notifications about its record.
+fn is_after(notification: &Notification, number: usize) -> bool {
+    let own = notification.id.rsplit('-').next().and_then(|own| own.parse::<usize>().ok());
+    own.is_none_or(|own| own > number)
+}
+
 async fn serve(
     mut socket: WebSocket,
     mut stream: NotificationStream,
@@ -248,10 +288,11 @@ async fn serve(
     if !send(&mut socket, Message::text(welcome.to_string())).await {
         return;
     }
+
     let mut stopping = pin!(node_stopping(log));
     let mut access_lost = pin!(access_lost);
     let mut ping = interval(PING_INTERVAL);
-    let why = loop {
+    let (code, reason) = loop {
         tokio::select! {
             notification = stream.next() => match notification {
                 Some(notification) => {
@@ -263,7 +304,7 @@ async fn serve(
                 }
                 None => break (close_code::AWAY, "the stream ended: reconnect with after="),
             },
-            // A client that is too slow misses some of them.
+            // A client that is too slow misses some refused orders.
             Ok(order) = refused.recv() => {
                 let notification = stream.filter.for_refused(order, &position);
                 let text = notification.and_then(|notification| serde_json::to_string(&notification).ok());
@@ -283,7 +324,7 @@ async fn serve(
             },
         }
     };
-    let (code, reason) = why;
+
     let frame = CloseFrame { code, reason: Utf8Bytes::from_static(reason) };
     let _ = timeout(SEND_TIMEOUT, socket.send(Message::Close(Some(frame)))).await;
 }
@@ -300,11 +341,18 @@ mod tests {
     #[test]
     fn client_resumes_after_an_id_or_a_position() {
         let (position, partial) = after("2-17-1", &[2]).expect("an id");
-        assert_eq!((position.next(2), partial), (17, Some((2, 17, 1))), "offset 17 may have more notifications");
+        assert_eq!(
+            (position.next(2), partial),
+            (17, Some(PartialRecord { partition: 2, offset: 17, received: 1 })),
+            "offset 17 may have more notifications"
+        );
         let (position, partial) = after("2:17,0:3", &[0, 1, 2]).expect("a position");
         assert_eq!((position.next(2), position.next(0), position.next(1), partial), (18, 4, 0, None));
         let (position, partial) = after("0:3,2:17-0", &[0, 1, 2]).expect("a position within a record");
-        assert_eq!((position.next(2), position.next(0), partial), (17, 4, Some((2, 17, 0))));
+        assert_eq!(
+            (position.next(2), position.next(0), partial),
+            (17, 4, Some(PartialRecord { partition: 2, offset: 17, received: 0 }))
+        );
         let (position, partial) = after("-", &[0, 1, 2]).expect("the beginning");
         assert_eq!((position.next(2), partial), (0, None));
         for none in ["", "17", "2-17", "2-x-1", "a", "2-17-1", "9:17", "0:3,9:17-0", "0:3-x"] {

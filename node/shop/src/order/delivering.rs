@@ -80,8 +80,8 @@ async fn first_due(orders: &Caller<Order>) -> Result<String, Problem> {
 
 /// Stores `due` as the choice of this turn, or returns the choice that the same request stored earlier.
 async fn choose(orders: &Caller<Order>, turn: usize, due: String) -> Result<String, Problem> {
-    // The partition depends on the request alone, so that a repetition finds the choice. That belongs to no order, so its
-    // key is empty.
+    // The partition depends on the request alone, so that a repetition finds the choice. The choice belongs to no
+    // order, so its key is empty.
     let partition = orders.in_partition(orders.partition_of(orders.idempotency_key())?);
     let choice = pb::Command { command: Some(Command::ChooseNext(due)) };
     Ok(partition.for_step(format!("turn {turn}")).send("", &choice).await?.chosen)

@@ -2,7 +2,7 @@
 use super::{
     json::{Detail, FindResponse},
     lookup,
-    rules::{Order, StatusNames, hold_status, total},
+    rules::{Order, S1Status, StatusNames, hold_status, total},
 };
 use crate::{
     ids,
@@ -75,7 +75,7 @@ fn reads() -> Routes {
         .route("/stock/checkid/{order_id}", stock)
 }
 
-/// The reply to a command, with the order as it is after it.
+/// The reply to a command, with the state of the order after the command.
 pub(super) struct OrderReply {
     pub(super) order: pb::Order,
     /// The other fields of the reply.
@@ -107,7 +107,7 @@ async fn create(orders: Caller<Order>, Path(user): Path<String>) -> Result<Json<
 
 #[derive(Deserialize)]
 struct LinePath {
-    /// Or the reference of the order.
+    /// The id or the reference of the order.
     order_id: String,
     item_id: String,
     quantity: Option<String>,
@@ -183,12 +183,13 @@ async fn checkout(
     }
 
     let OrderReply { order, details } = reply;
-    let (paid, status) = StatusNames::of(&order).s1;
+    let S1Status { paid, name: status } = StatusNames::of(&order).s1;
     if !paid {
         let headers =
             [(header::LOCATION, format!("/sagas/{}", order.id)), (PREFERENCE_APPLIED, "respond-async".into())];
         return Ok((StatusCode::ACCEPTED, headers).into_response());
     }
+
     let response = CheckoutResponse {
         paid,
         status,

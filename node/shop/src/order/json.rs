@@ -1,5 +1,5 @@
 //! Orders as JSON. Clients rely on exactly these fields.
-use super::rules::{StatusNames, order_ref, total};
+use super::rules::{S1Status, StatusNames, order_ref, total};
 use crate::{dates, money};
 use corduroy_shop_proto::order as pb;
 use pb::{Kind, Line, Status};
@@ -22,7 +22,7 @@ pub(crate) struct FindResponse<'a> {
 
 impl<'a> FindResponse<'a> {
     pub(crate) fn of(order: &'a pb::Order) -> Self {
-        let (paid, status) = StatusNames::of(order).s1;
+        let S1Status { paid, name: status } = StatusNames::of(order).s1;
         let items = order.lines.iter().map(|line| (line.item.as_str(), line.quantity)).collect();
         FindResponse { order_id: &order.id, paid, items, user_id: &order.customer, total_cost: total(order), status }
     }
@@ -110,6 +110,12 @@ struct DetailLine<'a> {
     price: Option<String>,
 }
 
+impl<'a> DetailLine<'a> {
+    fn of(line: &'a Line) -> Self {
+        DetailLine { item_id: &line.item, quantity: line.quantity, price: line.price.map(money::show) }
+    }
+}
+
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct LastRefusal<'a> {
@@ -138,11 +144,6 @@ impl<'a> Voucher<'a> {
 impl<'a> Detail<'a> {
     pub(crate) fn of(order: &'a pb::Order) -> Self {
         let value = order.kind() == Kind::Value;
-        let line = |line: &'a Line| DetailLine {
-            item_id: &line.item,
-            quantity: line.quantity,
-            price: line.price.map(money::show),
-        };
         let total = order.lines.iter().all(|line| line.price.is_some()).then(|| money::show(total(order)));
         Detail {
             order_id: &order.id,
@@ -152,7 +153,7 @@ impl<'a> Detail<'a> {
             status: StatusNames::of(order).own,
             attempt: order.attempt,
             last_refusal: order.last_refusal.as_ref().map(LastRefusal::of),
-            lines: order.lines.iter().map(line).collect(),
+            lines: order.lines.iter().map(DetailLine::of).collect(),
             total: total.clone(),
             net_total: value.then(|| money::show(order.net)),
             vat_rate: value.then_some(order.vat_bp),
@@ -198,20 +199,24 @@ pub(crate) struct OrderItem {
     pub quantity: i64,
 }
 
+impl OrderItem {
+    fn of(line: &Line) -> Self {
+        OrderItem { product_id: line.item.clone(), price: line.price, quantity: line.quantity }
+    }
+}
+
 fn required<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<i64>, D::Error> {
     i64::deserialize(deserializer).map(Some)
 }
 
 impl OrderWithTotals {
     pub(crate) fn of(order: &pb::Order) -> Self {
-        let item =
-            |line: &Line| OrderItem { product_id: line.item.clone(), price: line.price, quantity: line.quantity };
         OrderWithTotals {
             order_id: order.id.clone(),
             customer_id: order.customer.clone(),
             total_price: total(order),
             total_quantity: order.lines.iter().fold(0, |sum, line| sum.saturating_add(line.quantity)),
-            items: order.lines.iter().map(item).collect(),
+            items: order.lines.iter().map(OrderItem::of).collect(),
             status: StatusNames::of(order).s3,
             delivery: None,
         }

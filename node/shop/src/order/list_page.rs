@@ -52,8 +52,10 @@ impl Order {
 }
 
 pub(crate) async fn page(request: PageRequest) -> Response {
-    let (customer, status) = (request.query("customer"), request.query("status"));
+    let customer = request.query("customer");
+    let status = request.query("status");
     let is_latest = customer.is_none() && status.is_none();
+
     let content = async {
         let list = if is_latest {
             request.list(&format!("/orders/latest?limit={ROWS}")).await?
@@ -62,6 +64,7 @@ pub(crate) async fn page(request: PageRequest) -> Response {
             let query = filters.iter().filter_map(|(name, value)| Some(format!("&{name}={}", escaped((*value)?))));
             request.list(&format!("/orders/detail?limit={ROWS}{}", query.collect::<String>())).await?
         };
+
         let may_add = request.may(Method::POST, "/orders/value").await;
         let may_deliver = request.may(Method::POST, "/orders/deliver/any").await;
         let [customer, status] = [customer, status].map(|value| value.unwrap_or_default().to_owned());
@@ -80,7 +83,9 @@ pub(crate) async fn page(request: PageRequest) -> Response {
 }
 
 pub(crate) async fn add(request: PageRequest, form: Bytes) -> Response {
-    let (total, key) = (field(&form, "total"), field(&form, "key"));
+    let total = field(&form, "total");
+    let key = field(&form, "key");
+
     // Without a total, the route uses its default.
     let order = if total.is_empty() { json!({}) } else { json!({ "netTotal": total }) };
     let key = Some(key.as_str()).filter(|key| !key.is_empty());

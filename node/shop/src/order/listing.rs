@@ -142,12 +142,8 @@ impl Default for OrderFilter<'_> {
 
 impl OrderFilter<'_> {
     fn matches(&self, order: &pb::Order) -> bool {
-        let is_status = |status: &str| {
-            let names = StatusNames::of(order);
-            [names.s2, names.own].iter().any(|name| name.eq_ignore_ascii_case(status))
-        };
         self.customer.is_none_or(|customer| order.customer.eq_ignore_ascii_case(customer))
-            && self.status.is_none_or(is_status)
+            && self.status.is_none_or(|status| has_status(order, status))
             && self.dates.contains(&order.order_date)
             && (!self.undelivered || order.status() == Status::Confirmed)
     }
@@ -160,6 +156,7 @@ impl OrderFilter<'_> {
         if let Some(customer) = self.customer {
             return Some(Lookup::Customer(customer.to_owned()));
         }
+
         let days = day_of(*self.dates.start())..=day_of(*self.dates.end());
         if days.end() - days.start() < MAX_DAYS {
             return Some(Lookup::Days(days));
@@ -167,12 +164,19 @@ impl OrderFilter<'_> {
         if self.status.is_none() && !self.undelivered {
             return Some(Lookup::All);
         }
-        // An order of each status shows which status the filter means, by either name or by `undelivered`.
+
+        // The filter selects a status by one of its names or by `undelivered`. Find out which, with a sample order of each.
         let all = (0..).map_while(|status| Status::try_from(status).ok());
         let order_date = *self.dates.start();
         let mut orders = all.map(|status| pb::Order { status: status.into(), order_date, ..pb::Order::default() });
         orders.find(|order| self.matches(order)).map(|order| Lookup::Status(StatusNames::of(&order).s2))
     }
+}
+
+/// Whether the status of an order has this name, which is one of [`STATUSES`]. Case is ignored.
+fn has_status(order: &pb::Order, status: &str) -> bool {
+    let names = StatusNames::of(order);
+    [names.s2, names.own].iter().any(|name| name.eq_ignore_ascii_case(status))
 }
 
 /// How orders are found.
@@ -322,6 +326,7 @@ impl Iterator for Decimals {
             if !is_after && !self.after.starts_with(&text) {
                 continue;
             }
+
             if number > 0 {
                 let longer = (0..10).rev().filter_map(|digit| number.checked_mul(10)?.checked_add(digit));
                 self.open.extend(longer.filter(|longer| *longer < self.count));

@@ -115,7 +115,7 @@ async fn place_items(orders: &Caller<Order>, body: &RawBody) -> Result<Response,
         lines.push(Line { item: item.product_id, quantity: item.quantity, ..Line::default() });
     }
 
-    let needs_delivery = is_delivered(asked.delivery.as_deref());
+    let needs_delivery = wants_delivery(asked.delivery.as_deref());
     let placed = place(orders, pb::Place { customer, lines, needs_delivery, ..pb::Place::default() }).await;
     let order = placed.map_err(|problem| problem.with_renamed_path("lines", "orderItems"))?;
 
@@ -192,7 +192,7 @@ async fn place_envelope(orders: &Caller<Order>, body: &RawBody) -> Result<Json<E
         lines.push(Line { item: item.product_id.clone(), quantity: item.quantity, price: item.price, quoted: true });
     }
 
-    let needs_delivery = is_delivered(order.delivery.as_deref()) && !lines.is_empty();
+    let needs_delivery = wants_delivery(order.delivery.as_deref()) && !lines.is_empty();
     let wanted =
         pb::Place { customer: order.customer_id, lines, needs_delivery, checkout: true, ..pb::Place::default() };
     let placed = send(orders, &order.order_id, Command::Place(wanted)).await;
@@ -213,7 +213,7 @@ async fn with_totals(
     Ok(Json(Wrapped { order: Wrapped { order: OrderWithTotals::of(&order) } }))
 }
 
-fn is_delivered(delivery: Option<&str>) -> bool {
+fn wants_delivery(delivery: Option<&str>) -> bool {
     delivery != Some("none")
 }
 
@@ -226,6 +226,7 @@ fn check_totals(order: &OrderWithTotals) -> Result<(), Problem> {
         price = price.zip(cost).and_then(|(sum, cost)| sum.checked_add(cost));
         quantity = quantity.and_then(|sum| sum.checked_add(item.quantity));
     }
+
     for (path, given, sum) in
         [("order.totalPrice", order.total_price, price), ("order.totalQuantity", order.total_quantity, quantity)]
     {

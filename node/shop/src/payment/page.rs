@@ -56,6 +56,7 @@ pub(crate) async fn page(request: PageRequest) -> Response {
                 events.reverse();
             }
         }
+
         let list = request.list(&format!("/payment/latest?limit={ROWS}")).await?;
         Ok(Page { list, user_id: user_id.to_owned(), account, events })
     };

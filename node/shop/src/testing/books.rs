@@ -48,13 +48,12 @@ impl Books {
     /// The first account or item whose parts do not add up to its total. This must hold at any time, also while events
     /// are being processed.
     pub fn imbalance(&self) -> Option<String> {
-        let is_whole =
-            |parts: [i64; 3], all: i64| parts.iter().all(|part| *part >= 0) && parts.iter().sum::<i64>() == all;
         let account = self.payments.iter().find(|(_, account)| {
             let payment::Account { available, held, spent, deposited, .. } = **account;
-            !is_whole([available, held, spent], deposited)
+            !adds_up([available, held, spent], deposited)
         });
-        let item = || self.items().find(|(_, item)| !is_whole([item.free, item.held, item.sold], item.added));
+        let item = || self.items().find(|(_, item)| !adds_up([item.free, item.held, item.sold], item.added));
+
         let account = account.map(|(user, account)| format!("user {user} has {account:?} (INV-10)"));
         account.or_else(|| item().map(|(key, item)| format!("item {key} is {item:?} (INV-14)")))
     }
@@ -98,12 +97,14 @@ impl Books {
         for order in self.paid_orders() {
             *owed.entry(order.customer.clone()).or_default() += order.gross;
         }
+
         for (user, account) in &self.payments {
             let owed = owed.remove(user).unwrap_or_default();
             if (account.held, account.spent) != (0, owed) {
                 return Some(format!("user {user} must have paid {owed}, but has {account:?} (INV-3, INV-13)"));
             }
         }
+
         owed.into_iter().find(|(_, owed)| *owed != 0).map(|(user, owed)| format!("unknown user {user} owes {owed}"))
     }
 
@@ -113,6 +114,7 @@ impl Books {
         for line in self.paid_orders().flat_map(|order| &order.lines) {
             *ordered.entry(&line.item).or_default() += line.quantity;
         }
+
         for (key, item) in self.items() {
             let ordered = ordered.remove(key).unwrap_or_default();
             if (item.held, item.sold) != (0, ordered) {
@@ -121,6 +123,7 @@ impl Books {
                 ));
             }
         }
+
         ordered.into_iter().next().map(|(key, pieces)| format!("{pieces} pieces of unknown item {key} were ordered"))
     }
 
@@ -135,6 +138,7 @@ impl Books {
             }
             earned.entry(&voucher.order).or_default().push(voucher);
         }
+
         for (id, order) in self.orders() {
             let large = order.status() == Status::Delivered && order.gross >= VOUCHER_FROM;
             let has = earned.remove(id).unwrap_or_default();
@@ -146,29 +150,36 @@ impl Books {
                     order.gross
                 ));
             }
+
             let listed: Vec<&str> = order.vouchers.iter().map(|voucher| voucher.code.as_str()).collect();
             if listed != has.iter().map(|voucher| voucher.code.as_str()).collect::<Vec<_>>() {
                 return Some(format!("order {id} lists vouchers {listed:?}, but has {has:?}"));
             }
         }
+
         earned.first_key_value().map(|(order, vouchers)| format!("{vouchers:?} belong to unknown order {order}"))
     }
 
     /// The sums of the daily counters equal the numbers of orders.
     fn activity(&self) -> Option<String> {
-        let counted = |code: &str| -> u64 {
-            let counters = self.days.values().flat_map(|day| &day.counters);
-            let number = activity::with_code(code).map(|known| known.number);
-            counters.filter(|counter| Some(counter.r#type) == number).map(|counter| counter.quantity).sum()
-        };
         let count = |which: &dyn Fn(&order::Order) -> bool| self.orders().filter(|(_, order)| which(order)).count();
         let recounts = [
             ("ORDER_CREATED", count(&|_| true)),
             ("ORDER_COMPLETED", count(&|order| order.completed)),
             ("ORDER_CANCELLED", count(&|order| order.status() == Status::Cancelled)),
         ];
-        let wrong = recounts.into_iter().find(|(code, recount)| counted(code) != *recount as u64);
-        wrong.map(|(code, recount)| format!("{code} counted {} times for {recount} orders (INV-26)", counted(code)))
+
+        let wrong = recounts.into_iter().find(|(code, recount)| self.sum_counters(code) != *recount as u64);
+        wrong.map(|(code, recount)| {
+            format!("{code} counted {} times for {recount} orders (INV-26)", self.sum_counters(code))
+        })
+    }
+
+    /// The sum of the counters of an activity type over all days.
+    fn sum_counters(&self, code: &str) -> u64 {
+        let counters = self.days.values().flat_map(|day| &day.counters);
+        let number = activity::with_code(code).map(|known| known.number);
+        counters.filter(|counter| Some(counter.r#type) == number).map(|counter| counter.quantity).sum()
     }
 
     /// The history of each customer has the current status of each order and the current balance, and every event once.
@@ -184,6 +195,7 @@ impl Books {
                 ));
             }
         }
+
         for (id, customer) in &self.customers {
             if customer.offsets.len() as u64 != customer.seq.min(crate::account::rules::MAX_EVENTS as u64) {
                 let events = customer.offsets.len();
@@ -199,4 +211,9 @@ impl Books {
         }
         None
     }
+}
+
+/// Whether no part is negative, and the sum of the parts is `total`.
+fn adds_up(parts: [i64; 3], total: i64) -> bool {
+    parts.iter().all(|part| *part >= 0) && parts.iter().sum::<i64>() == total
 }

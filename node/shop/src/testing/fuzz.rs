@@ -22,7 +22,7 @@ pub const TARGETS: [(&str, Target); 1] = [("shop", shop)];
 const ORDERS: [&str; 4] = ["o1", "o2", "o3", "o4"];
 const USERS: [&str; 3] = ["ann", "bob", "nobody"];
 const ITEMS: [&str; 3] = ["apple", "pear", "nothing"];
-/// Longer than every deadline, and than any data that expires is kept.
+/// A pause that is longer than every deadline. The pauses at the end together outlast all data that expires.
 const LONG: Duration = Duration::from_secs(60 * 60);
 /// Number of such pauses at the end.
 const LAST_PAUSES: u32 = 50;
@@ -106,6 +106,7 @@ pub fn shop(data: &[u8]) {
         account: ServiceSim::new(Account),
         cursors: [0; READS],
     };
+
     shop.open();
     while !input.is_empty() {
         shop.step(&mut input);
@@ -232,6 +233,7 @@ impl Shop {
         }
         while (0..READS).any(|pair| self.read(pair)) {}
         assert_eq!(self.books().error(), None);
+
         let hashes = [self.order.rules.hash(), self.payment.rules.hash(), self.stock.rules.hash()];
         let Shop { order, payment, stock, .. } = self;
         assert_eq!(
@@ -247,6 +249,7 @@ impl Shop {
                 *paid_otherwise.entry(paid.user.clone()).or_default() += paid.amount;
             }
         }
+
         Books {
             orders: self.order.rules.states(),
             payments: self.payment.rules.states(),

@@ -92,7 +92,8 @@ async fn order_events(
 ) -> Result<impl IntoResponse, Problem> {
     let issuer = config.inbox.issuer(|name| headers.get(name)?.to_str().ok(), &body.0, vouchers.now().0 / 1_000_000);
     let issuer = issuer.map_err(|error| Problem::new(problems::NOT_SIGNED, error.to_string()))?;
-    // A signed message has an id. Sent again with the same id, it takes effect once.
+
+    // A signed message has an id. A message that is sent again with the same id takes effect once.
     let id = headers.get(signature::ID).and_then(|id| id.to_str().ok()).unwrap_or_default();
     vouchers.set_default_key(id)?;
 
@@ -106,6 +107,7 @@ async fn order_events(
     if strategies.is_empty() {
         return Err(Problem::new(ProblemKind::REFUSED, "no voucher strategy is enabled: set `voucher.strategies`"));
     }
+
     // Different issuers may use the same id.
     let id_here = format!("{issuer}/{id}");
     for strategy in strategies {

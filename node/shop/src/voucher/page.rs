@@ -41,6 +41,7 @@ pub(crate) async fn page(request: PageRequest) -> Response {
             let after = escaped(request.query("after").unwrap_or_default());
             format!("/vouchers?limit={ROWS}&redeemed={}&after={after}", escaped(&redeemed))
         };
+
         let may_redeem = request.may(Method::POST, "/vouchers/any/redeem").await;
         Ok(Page { list: request.list(&path).await?, redeemed, may_redeem, form_token: request.form_token() })
     };

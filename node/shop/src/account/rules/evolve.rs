@@ -12,6 +12,7 @@ pub(crate) fn evolve(state: &mut Option<pb::Account>, event: &pb::CustomerEvent,
     account.seq = event.seq;
     account.offsets.push(at.offset);
     keep_latest(&mut account.offsets, MAX_EVENTS);
+
     account.balance = event.balance.unwrap_or(account.balance);
     if let Some(profile) = &event.profile {
         account.profile = Some(profile.clone());
@@ -26,6 +27,7 @@ pub(crate) fn evolve(state: &mut Option<pb::Account>, event: &pb::CustomerEvent,
     if let Some(change) = &event.order {
         change_order(account, change);
     }
+
     // Earlier seeds are now included in the stored account.
     account.seed = account.seed.max(at.offset.saturating_add(1));
 }
@@ -36,6 +38,7 @@ fn change_order(account: &mut pb::Account, change: &pb::OrderChange) {
         account.orders.push(pb::Order { id: change.id.clone(), ..pb::Order::default() });
         keep_latest(&mut account.orders, MAX_ORDERS);
     }
+
     let order = match known {
         Some(place) => account.orders.get_mut(place),
         None => account.orders.last_mut(),

@@ -29,7 +29,7 @@ pub use evolve::{MAX_EVENTS, MAX_ORDERS};
 
 /// Maximum number of characters of a display name or contact.
 const MAX_TEXT: usize = 500;
-/// The key of seeds. It cannot be a customer id, because these have no slash.
+/// The key of seeds. It cannot be a customer id, because customer ids have no slash.
 const SEED: &str = "/seed";
 
 /// The rules of the account service.
@@ -125,6 +125,7 @@ fn seed(seed: &pb::Seed, cx: &mut Decide<'_, Account>) {
     if partitions == 0 {
         return cx.fault(format!("the number of partitions of topic {topic} is unknown"));
     }
+
     let seed = pb::Seed { partitions, ..*seed };
     cx.emit_for(SEED, pb::Event { event: Some(Event::Seeded(seed)) });
 }
@@ -146,8 +147,10 @@ fn set_profile(
             return Err(Refusal::rule(path, reason));
         }
     }
+
     let unknown = || Refusal::new("unknown-user", format!("customer {customer} has no events")).text("id", customer);
     let account = head.get(customer).ok_or_else(unknown)?;
+
     // An unchanged profile emits no event.
     if account.profile.clone().unwrap_or_default() != *profile {
         let name = "ProfileChanged".to_owned();
@@ -155,6 +158,7 @@ fn set_profile(
         let event = pb::CustomerEvent { name, profile, ..next_event(customer, &account) };
         cx.emit_for(customer, pb::Event { event: Some(Event::Customer(event)) });
     }
+
     cx.reply(pb::Reply { profile: Some(profile.clone()) });
     Ok(())
 }

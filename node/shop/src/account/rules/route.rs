@@ -31,13 +31,14 @@ fn route(target: Target, source: EventPosition<'_>, to: &mut Recipients<'_, Acco
             let EventPosition { topic, partition, offset, time } = source;
             let source = pb::Source { topic: topic.to_owned(), partition, offset, time: time.0 };
             let note = pb::Note { source: Some(source), ..*note };
+
             // A client may read the account right after it has created the user.
             if note.name != "AccountOpened" {
                 to.can_wait();
             }
             to.send(customer, pb::Command { command: Some(Command::Note(note)) });
         }
-        Target::AllPartitions(what, partitions) => {
+        Target::AllPartitions { what, partitions } => {
             let seed = pb::Seed { what: Some(what), partition: source.partition, partitions };
             to.to_each(SEED, pb::Command { command: Some(Command::Seed(seed)) });
         }
@@ -50,8 +51,12 @@ fn route(target: Target, source: EventPosition<'_>, to: &mut Recipients<'_, Acco
 enum Target {
     /// The account of this customer.
     Customer(String, Box<pb::Note>),
-    /// A seed goes to all partitions. The number is that of the partitions of its service; 0: not in the event.
-    AllPartitions(What, u32),
+    /// A seed goes to all partitions.
+    AllPartitions {
+        what: What,
+        /// Number of partitions of the service that was seeded. 0: the event does not contain it.
+        partitions: u32,
+    },
     Nowhere,
 }
 
@@ -77,69 +82,7 @@ impl Change {
     fn to(status: Status) -> Self {
         Change { status: Some(status), ..Change::default() }
     }
-}
 
-fn from_order(event: order::event::Event) -> Result<Target, Unreadable> {
-    use order::event::Event;
-    let subjects = subjects::of(&event).iter().map(|subject| subject.name.to_owned()).collect();
-    let note = |name: &str, customer: String, id: String, change: Change| {
-        let Change { number, status, total } = change;
-        let order = pb::OrderChange { id, number, status: status.map(Into::into), total };
-        Target::customer(customer, pb::Note { name: name.into(), subjects, order: Some(order), ..pb::Note::default() })
-    };
-    let of = |attempt: Option<order::Attempt>| {
-        let attempt = attempt.ok_or_else(|| Unreadable("the order event has no attempt".into()))?;
-        Ok::<_, Unreadable>((attempt.customer, attempt.order))
-    };
-    let (name, (customer, id), change) = match event {
-        Event::Placed(placed) => {
-            ("OrderPlaced", (placed.customer.clone(), placed.order.clone()), Change::placed(&placed))
-        }
-        Event::LineAdded(line) => ("LineAdded", (line.customer.clone(), line.order.clone()), Change::line(&line)),
-        Event::LineRemoved(line) => ("LineRemoved", (line.customer.clone(), line.order.clone()), Change::line(&line)),
-        Event::CheckoutStarted(started) => {
-            let number = started.number;
-            let total = Some(started.total);
-            ("CheckoutStarted", of(started.attempt)?, Change { number, status: Some(Status::Reserving), total })
-        }
-        Event::PaymentSecured(secured) => ("PaymentSecured", of(secured.attempt)?, Change::none()),
-        Event::PaymentDeclined(declined) => ("PaymentDeclined", of(declined.attempt)?, Change::none()),
-        Event::StockSecured(secured) => ("StockSecured", of(secured.attempt)?, Change::none()),
-        Event::StockDeclined(declined) => ("StockDeclined", of(declined.attempt)?, Change::none()),
-        Event::DeliverySecured(secured) => ("DeliverySecured", of(secured.attempt)?, Change::none()),
-        Event::DeliveryDeclined(declined) => ("DeliveryDeclined", of(declined.attempt)?, Change::none()),
-        Event::Confirmed(confirmed) => ("OrderConfirmed", of(confirmed.attempt)?, Change::to(Status::Confirmed)),
-        Event::AttemptFailed(failed) => ("AttemptFailed", of(failed.attempt)?, Change::to(Status::Releasing)),
-        Event::DeliveryReleased(released) => ("DeliveryReleased", of(released.attempt)?, Change::none()),
-        Event::StockReleased(released) => ("StockReleased", of(released.attempt)?, Change::none()),
-        Event::PaymentReleased(released) => ("PaymentReleased", of(released.attempt)?, Change::none()),
-        Event::CheckoutRejected(rejected) => ("CheckoutRejected", of(rejected.attempt)?, Change::to(Status::Open)),
-        Event::Delivered(delivered) => {
-            ("OrderDelivered", (delivered.customer, delivered.order), Change::to(Status::Delivered))
-        }
-        Event::Completed(completed) => ("OrderCompleted", (completed.customer, completed.order), Change::none()),
-        Event::Cancelled(cancelled) => {
-            let number = cancelled.number;
-            let total = Some(cancelled.total);
-            let change = Change { number, status: Some(Status::Cancelled), total };
-            ("OrderCancelled", (cancelled.customer, cancelled.order), change)
-        }
-        Event::Seeded(seeded) => return Ok(Target::AllPartitions(What::Orders(seeded.orders), seeded.partitions)),
-        Event::Joined(_)
-        | Event::StockRequested(_)
-        | Event::DeliveryRequested(_)
-        | Event::DeliveryReleaseRequested(_)
-        | Event::StockReleaseRequested(_)
-        | Event::PaymentReleaseRequested(_)
-        | Event::AnswerNoted(_)
-        | Event::CallersTold(_)
-        // The voucher service has an event for this, too.
-        | Event::VoucherLinked(_) => return Ok(Target::Nowhere),
-    };
-    Ok(note(name, customer, id, change))
-}
-
-impl Change {
     fn placed(placed: &order::OrderPlaced) -> Self {
         let (status, total) = match placed.kind() {
             Kind::Value => (Status::Confirmed, placed.gross),
@@ -153,17 +96,98 @@ impl Change {
     }
 }
 
+/// Returns the customer and the id of the order that a checkout attempt belongs to.
+fn read_attempt(attempt: Option<order::Attempt>) -> Result<CustomerOrder, Unreadable> {
+    let attempt = attempt.ok_or_else(|| Unreadable("the order event has no attempt".into()))?;
+    Ok(CustomerOrder { customer: attempt.customer, id: attempt.order })
+}
+
+/// The order that an event concerns.
+struct CustomerOrder {
+    customer: String,
+    id: String,
+}
+
+fn from_order(event: order::event::Event) -> Result<Target, Unreadable> {
+    use order::event::Event;
+    let subjects = subjects::of(&event).iter().map(|subject| subject.name.to_owned()).collect();
+
+    let (name, CustomerOrder { customer, id }, change) = match event {
+        Event::Placed(placed) => {
+            let order = CustomerOrder { customer: placed.customer.clone(), id: placed.order.clone() };
+            ("OrderPlaced", order, Change::placed(&placed))
+        }
+        Event::LineAdded(line) => {
+            let order = CustomerOrder { customer: line.customer.clone(), id: line.order.clone() };
+            ("LineAdded", order, Change::line(&line))
+        }
+        Event::LineRemoved(line) => {
+            let order = CustomerOrder { customer: line.customer.clone(), id: line.order.clone() };
+            ("LineRemoved", order, Change::line(&line))
+        }
+        Event::CheckoutStarted(started) => {
+            let number = started.number;
+            let total = Some(started.total);
+            let change = Change { number, status: Some(Status::Reserving), total };
+            ("CheckoutStarted", read_attempt(started.attempt)?, change)
+        }
+        Event::PaymentSecured(secured) => ("PaymentSecured", read_attempt(secured.attempt)?, Change::none()),
+        Event::PaymentDeclined(declined) => ("PaymentDeclined", read_attempt(declined.attempt)?, Change::none()),
+        Event::StockSecured(secured) => ("StockSecured", read_attempt(secured.attempt)?, Change::none()),
+        Event::StockDeclined(declined) => ("StockDeclined", read_attempt(declined.attempt)?, Change::none()),
+        Event::DeliverySecured(secured) => ("DeliverySecured", read_attempt(secured.attempt)?, Change::none()),
+        Event::DeliveryDeclined(declined) => ("DeliveryDeclined", read_attempt(declined.attempt)?, Change::none()),
+        Event::Confirmed(confirmed) => {
+            ("OrderConfirmed", read_attempt(confirmed.attempt)?, Change::to(Status::Confirmed))
+        }
+        Event::AttemptFailed(failed) => ("AttemptFailed", read_attempt(failed.attempt)?, Change::to(Status::Releasing)),
+        Event::DeliveryReleased(released) => ("DeliveryReleased", read_attempt(released.attempt)?, Change::none()),
+        Event::StockReleased(released) => ("StockReleased", read_attempt(released.attempt)?, Change::none()),
+        Event::PaymentReleased(released) => ("PaymentReleased", read_attempt(released.attempt)?, Change::none()),
+        Event::CheckoutRejected(rejected) => {
+            ("CheckoutRejected", read_attempt(rejected.attempt)?, Change::to(Status::Open))
+        }
+        Event::Delivered(delivered) => {
+            let order = CustomerOrder { customer: delivered.customer, id: delivered.order };
+            ("OrderDelivered", order, Change::to(Status::Delivered))
+        }
+        Event::Completed(completed) => {
+            ("OrderCompleted", CustomerOrder { customer: completed.customer, id: completed.order }, Change::none())
+        }
+        Event::Cancelled(cancelled) => {
+            let number = cancelled.number;
+            let total = Some(cancelled.total);
+            let change = Change { number, status: Some(Status::Cancelled), total };
+            ("OrderCancelled", CustomerOrder { customer: cancelled.customer, id: cancelled.order }, change)
+        }
+        Event::Seeded(seeded) => {
+            return Ok(Target::AllPartitions { what: What::Orders(seeded.orders), partitions: seeded.partitions });
+        }
+        Event::Joined(_)
+        | Event::StockRequested(_)
+        | Event::DeliveryRequested(_)
+        | Event::DeliveryReleaseRequested(_)
+        | Event::StockReleaseRequested(_)
+        | Event::PaymentReleaseRequested(_)
+        | Event::AnswerNoted(_)
+        | Event::CallersTold(_)
+        // The voucher service has an event for this, too.
+        | Event::VoucherLinked(_) => return Ok(Target::Nowhere),
+    };
+
+    let Change { number, status, total } = change;
+    let order = pb::OrderChange { id, number, status: status.map(Into::into), total };
+    Ok(Target::customer(customer, pb::Note { name: name.into(), subjects, order: Some(order), ..pb::Note::default() }))
+}
+
 fn from_payment(event: payment::event::Event) -> Target {
     use payment::event::Event;
-    let note = |name: &str, user: String, balance: i64| {
-        Target::customer(user, pb::Note { name: name.into(), balance: Some(balance), ..pb::Note::default() })
-    };
     match event {
-        Event::Opened(opened) => note("AccountOpened", opened.user, 0),
-        Event::FundsAdded(funds) => note("FundsAdded", funds.user, funds.available),
-        Event::PaidDirect(funds) => note("PaidDirect", funds.user, funds.available),
-        Event::Held(held) => note("PaymentHeld", held.user, held.available),
-        Event::Refused(refused) => note("PaymentHoldRefused", refused.user, refused.available),
+        Event::Opened(opened) => note_balance("AccountOpened", opened.user, 0),
+        Event::FundsAdded(funds) => note_balance("FundsAdded", funds.user, funds.available),
+        Event::PaidDirect(funds) => note_balance("PaidDirect", funds.user, funds.available),
+        Event::Held(held) => note_balance("PaymentHeld", held.user, held.available),
+        Event::Refused(refused) => note_balance("PaymentHoldRefused", refused.user, refused.available),
         // The balance changed when the amount was held.
         Event::Posted(posted) => {
             Target::customer(posted.user, pb::Note { name: "PaymentPosted".into(), ..pb::Note::default() })
@@ -174,24 +198,30 @@ fn from_payment(event: payment::event::Event) -> Target {
             Target::customer(voided.user, pb::Note { name, returned, ..pb::Note::default() })
         }
         Event::Seeded(seeded) => {
-            Target::AllPartitions(What::Users(pb::Users { users: seeded.users, money: seeded.money }), 0)
+            let users = pb::Users { users: seeded.users, money: seeded.money };
+            Target::AllPartitions { what: What::Users(users), partitions: 0 }
         }
     }
 }
 
+fn note_balance(name: &str, user: String, balance: i64) -> Target {
+    Target::customer(user, pb::Note { name: name.into(), balance: Some(balance), ..pb::Note::default() })
+}
+
 fn from_voucher(event: voucher::event::Event) -> Target {
     use voucher::event::Event;
-    let note = |name: &str, customer: String, voucher: pb::Voucher| {
-        Target::customer(customer, pb::Note { name: name.into(), voucher: Some(voucher), ..pb::Note::default() })
-    };
     match event {
         Event::Issued(issued) => {
             let voucher = pb::Voucher { code: issued.code, value: issued.value, redeemed: false };
-            note("VoucherIssued", issued.customer, voucher)
+            note_voucher("VoucherIssued", issued.customer, voucher)
         }
         Event::Redeemed(redeemed) => {
             let voucher = pb::Voucher { code: redeemed.code, value: redeemed.value, redeemed: true };
-            note("VoucherRedeemed", redeemed.customer, voucher)
+            note_voucher("VoucherRedeemed", redeemed.customer, voucher)
         }
     }
+}
+
+fn note_voucher(name: &str, customer: String, voucher: pb::Voucher) -> Target {
+    Target::customer(customer, pb::Note { name: name.into(), voucher: Some(voucher), ..pb::Note::default() })
 }

@@ -19,7 +19,9 @@ mod tests;
 
 use crate::settings::Settings;
 pub use activity_types::{ActivityType, TYPES, with_code, with_number};
-use corduroy::service::{Aggregate, Contract as _, Decide, Refusal, Sources, contract};
+use corduroy::service::{
+    Aggregate, Contract as _, Decide, EventPosition, Recipients, Refusal, Sources, Unreadable, contract,
+};
 use corduroy_shop_proto::{
     activity::{self as pb, command::Command, event::Event},
     order::{self, event::Event as OrderEvent},
@@ -80,25 +82,26 @@ impl Aggregate for Activity {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.oneof::<order::OrderContract, _>(
-            |event| event.event,
-            |event, source, to| {
-                let (kind, n) = match event {
-                    OrderEvent::Placed(_) => (activity_types::CREATED, 1),
-                    OrderEvent::Seeded(seeded) => (activity_types::CREATED, share(&seeded)),
-                    OrderEvent::Completed(_) => (activity_types::COMPLETED, 1),
-                    OrderEvent::Cancelled(_) => (activity_types::CANCELLED, 1),
-                    _ => return Ok(()),
-                };
-                if n > 0 {
-                    let count = pb::Count { r#type: kind.number, n };
-                    to.send(days::of(source.time.0), pb::Command { command: Some(Command::Count(count)) });
-                    to.can_wait();
-                }
-                Ok(())
-            },
-        );
+        on.oneof::<order::OrderContract, _>(|event| event.event, route);
     }
+}
+
+/// Sends a count to the day of an order event, if the event is an activity.
+fn route(event: OrderEvent, source: EventPosition<'_>, to: &mut Recipients<'_, Activity>) -> Result<(), Unreadable> {
+    let (kind, n) = match event {
+        OrderEvent::Placed(_) => (activity_types::CREATED, 1),
+        OrderEvent::Seeded(seeded) => (activity_types::CREATED, share(&seeded)),
+        OrderEvent::Completed(_) => (activity_types::COMPLETED, 1),
+        OrderEvent::Cancelled(_) => (activity_types::CANCELLED, 1),
+        _ => return Ok(()),
+    };
+
+    if n > 0 {
+        let count = pb::Count { r#type: kind.number, n };
+        to.send(days::of(source.time.0), pb::Command { command: Some(Command::Count(count)) });
+        to.can_wait();
+    }
+    Ok(())
 }
 
 impl Activity {

@@ -39,22 +39,39 @@ impl fmt::Display for ETag {
 pub(crate) enum ETags {
     /// `*`: matches any existing resource.
     Any,
-    /// Tags without their quotes. The boolean is true for weak tags.
-    Of(Vec<(bool, String)>),
+    Of(Vec<RequestTag>),
+}
+
+/// An entity tag in a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RequestTag {
+    is_weak: bool,
+    /// The tag without its quotes.
+    text: String,
+}
+
+impl RequestTag {
+    /// The version that the tag names. `None`: [`ETag::of_version`] never creates this tag.
+    fn version(&self) -> Option<u64> {
+        let version: u64 = self.text.parse().ok()?;
+        (ETag::of_version(version).0 == self.text).then_some(version)
+    }
 }
 
 impl ETags {
     /// Parses a header. `None`: the request does not have it.
     pub(crate) fn of(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Self>, Problem> {
         let malformed = || Problem::malformed(name.as_str(), "expected * or a list of entity tags such as \"3\"");
+
         let mut tags = Vec::new();
-        let mut is_there = false;
+        let mut is_present = false;
         for value in headers.get_all(name) {
-            is_there = true;
+            is_present = true;
             let text = value.to_str().map_err(|_| malformed())?.trim();
             if text == "*" {
                 return Ok(Some(ETags::Any));
             }
+
             let mut rest = Some(text);
             while let Some(text) = rest {
                 let (tag, behind) = split_first_tag(text).ok_or_else(malformed)?;
@@ -62,14 +79,15 @@ impl ETags {
                 rest = behind;
             }
         }
-        Ok(is_there.then_some(ETags::Of(tags)))
+
+        Ok(is_present.then_some(ETags::Of(tags)))
     }
 
     /// Whether a tag matches, by the weak comparison, which is the one for reads.
     fn matches(&self, tag: &ETag) -> bool {
         match self {
             ETags::Any => true,
-            ETags::Of(tags) => tags.iter().any(|(_, text)| *text == tag.0),
+            ETags::Of(tags) => tags.iter().any(|other| other.text == tag.0),
         }
     }
 
@@ -77,29 +95,22 @@ impl ETags {
     pub(crate) fn versions(&self) -> Vec<u64> {
         match self {
             ETags::Any => Vec::new(),
-            ETags::Of(tags) => {
-                let strong = tags.iter().filter(|(weak, _)| !weak);
-                let versions = strong.filter_map(|(_, text)| Some((text.parse().ok()?, text)));
-                versions
-                    .filter(|(version, text)| ETag::of_version(*version).0 == **text)
-                    .map(|(version, _)| version)
-                    .collect()
-            }
+            ETags::Of(tags) => tags.iter().filter(|tag| !tag.is_weak).filter_map(RequestTag::version).collect(),
         }
     }
 }
 
 /// Splits a list into the first tag and the rest after the comma.
-fn split_first_tag(list: &str) -> Option<((bool, String), Option<&str>)> {
+fn split_first_tag(list: &str) -> Option<(RequestTag, Option<&str>)> {
     let (is_weak, rest) = list.strip_prefix("W/").map_or((false, list), |rest| (true, rest));
     let (text, behind) = rest.strip_prefix('"')?.split_once('"')?;
     let behind = behind.trim_start();
     let behind = if behind.is_empty() { None } else { Some(behind.strip_prefix(',')?.trim_start()) };
-    Some(((is_weak, text.to_owned()), behind))
+    Some((RequestTag { is_weak, text: text.to_owned() }, behind))
 }
 
 /// Makes the response to a read cacheable for `seconds`. `None`: caches must not store it. Returns 304 if the client
-/// has the response already. A proxy must not give the response to a client with credentials to others.
+/// has the response already. The response to a request with credentials is private, so that proxies do not share it.
 ///
 /// `Vary` names the session header: a client that has seen newer data must not get a response that was cached for
 /// others.

@@ -5,7 +5,7 @@ use super::{
     requests::digits,
 };
 use crate::{
-    campaign::rules::{CAMPAIGNS, Campaign, EVENTS, is_live, next_change, of_campaign as those_of},
+    campaign::rules::{CAMPAIGNS, Campaign, EVENTS, is_live, next_change, of_campaign as events_prefix},
     dates,
 };
 use corduroy::{
@@ -22,7 +22,7 @@ use std::{
 };
 use unicode_normalization::UnicodeNormalization as _;
 
-/// Campaigns per read, when those of a tenant are searched.
+/// Campaigns per read, when searching for the campaigns of a tenant.
 const CHUNK: u32 = 1000;
 
 #[derive(Deserialize, JsonSchema)]
@@ -46,9 +46,9 @@ pub(super) struct EntryQuery {
 struct EntryFilter {
     /// Text that the name must contain, folded. See [`folded`].
     name: Option<String>,
-    /// They end at or after this time, in microseconds since 1970.
+    /// The entries end at or after this time, in microseconds since 1970.
     from: Option<u64>,
-    /// They start at or before this time.
+    /// The entries start at or before this time.
     to: Option<u64>,
     /// Tenant of the campaigns. For events: tenant of their campaigns.
     tenant: Option<String>,
@@ -134,7 +134,7 @@ async fn list(
     let prefix = match (kind, filter.within) {
         (Kind::Campaign, _) => CAMPAIGNS.to_owned(),
         (Kind::Event, None) => EVENTS.to_owned(),
-        (Kind::Event, Some(campaign)) => those_of(campaign),
+        (Kind::Event, Some(campaign)) => events_prefix(campaign),
     };
     // An event belongs to the tenant of its campaign.
     if let Some(tenant) = filter.tenant.take_if(|_| kind == Kind::Event) {

@@ -111,7 +111,7 @@ struct Resource {
     max_age: Duration,
 }
 
-/// What the descriptions of routes say of a [`Kind`].
+/// The texts for a [`Kind`] in the descriptions of its routes.
 struct Texts {
     one: &'static str,
     many: &'static str,
@@ -205,7 +205,7 @@ fn entry_response(entry: &pb::Entry) -> Response {
     ([(header::ETAG, ETag::of_version(entry.version).to_string())], Json(EntryJson::of(entry))).into_response()
 }
 
-/// Number of seconds for which a response may be cached that is valid until `until`. `None`: it must not be cached.
+/// Seconds for which a response may be cached, if it is valid until `until`. `None`: it must not be cached.
 fn cache_seconds(campaigns: &Caller<Campaign>, max_age: Duration, until: Option<u64>) -> Option<u64> {
     // A request for the newest data must not get a cached response, so its own response is not cached either.
     let is_cacheable = campaigns.consistency(0) != Consistency::Linearizable;

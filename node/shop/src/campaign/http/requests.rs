@@ -32,8 +32,12 @@ impl EntryRequest {
         }
     }
 
-    fn dates(&self) -> Result<(u64, u64), Problem> {
-        Ok((dates::parse_instant("startDate", &self.start_date)?, dates::parse_instant("endDate", &self.end_date)?))
+    fn start(&self) -> Result<u64, Problem> {
+        dates::parse_instant("startDate", &self.start_date)
+    }
+
+    fn end(&self) -> Result<u64, Problem> {
+        dates::parse_instant("endDate", &self.end_date)
     }
 
     fn tenant(&self) -> Result<Option<String>, Problem> {
@@ -48,7 +52,8 @@ impl EntryRequest {
 /// Parses a POST request.
 pub(super) fn create(request: EntryRequest, kind: Kind) -> Result<pb::Create, Problem> {
     let entry = request.for_kind(kind);
-    let (start, end) = entry.dates()?;
+    let start = entry.start()?;
+    let end = entry.end()?;
     let tenant = entry.tenant()?;
     let campaign = entry.campaign()?;
 
@@ -65,7 +70,8 @@ pub(super) fn replace(
     condition: Option<pb::Condition>,
 ) -> Result<pb::Change, Problem> {
     let entry = request.for_kind(kind);
-    let (start, end) = entry.dates()?;
+    let start = entry.start()?;
+    let end = entry.end()?;
     let campaign = entry.campaign()?;
 
     Ok(pb::Change {
@@ -93,6 +99,7 @@ pub(super) fn patch_of(
         tenant: None,
         campaign: None,
     };
+
     match kind {
         Kind::Campaign => {
             let named = patch.get("tenant").filter(|named| !named.is_null());
@@ -104,6 +111,7 @@ pub(super) fn patch_of(
             change.campaign = reject_null("campaignEventId", named)?.map(campaign).transpose()?;
         }
     }
+
     Ok(change)
 }
 

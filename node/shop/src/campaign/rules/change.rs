@@ -13,7 +13,7 @@ use corduroy_shop_proto::campaign::{self as pb, Phase, event::Event};
 /// Maximum number of events of a campaign. A campaign is deleted with all of them in one batch.
 pub const MAX_EVENTS: usize = 1000;
 
-/// The kinds of events that a change emits, for a campaign and for an event.
+/// The log events that a change emits: one kind if the entry is a campaign, another if it is an event of a campaign.
 pub(crate) struct EventKinds {
     campaign: fn(pb::Entry) -> Event,
     event: fn(pb::Entry) -> Event,
@@ -41,6 +41,7 @@ pub(crate) fn create(
         tenant: create.tenant.clone(),
         phase: Phase::Upcoming.into(),
     };
+
     check(&entry)?;
     if let Some(campaign) = within {
         check_inside(&entry, &campaign)?;
@@ -51,6 +52,7 @@ pub(crate) fn create(
             ));
         }
     }
+
     store(entry, &CREATE, cx);
     Ok(())
 }
@@ -68,6 +70,7 @@ pub(crate) fn change(
     if change.campaign.is_some() && change.campaign != before.campaign {
         return Err(Refusal::rule("campaign", "an event cannot move to another campaign"));
     }
+
     let mut after = before.clone();
     after.name.clone_from(change.name.as_ref().unwrap_or(&before.name));
     after.start = change.start.unwrap_or(before.start);
@@ -79,6 +82,7 @@ pub(crate) fn change(
         cx.reply(pb::Reply { entry: Some(before) });
         return Ok(());
     }
+
     check(&after)?;
     match after.campaign {
         Some(campaign) => check_inside(&after, &find(head, &keys::campaign(campaign))?)?,
@@ -89,6 +93,7 @@ pub(crate) fn change(
             }
         }
     }
+
     after.version = after.version.saturating_add(1);
     phase::reset(&mut after, cx.now().0);
     store(after, &kinds, cx);
@@ -104,6 +109,7 @@ pub(crate) fn delete(
 ) -> Result<(), Refusal> {
     let entry = find(head, key)?;
     check_version(&entry, delete.condition.as_ref())?;
+
     if entry.campaign.is_none() {
         events(head, entry.id).iter().for_each(|event| remove(event, cx));
     }

@@ -48,6 +48,7 @@ pub(crate) fn set_timer(entry: &pb::Entry, cx: &mut Decide<'_, Campaign>) {
         Phase::Live => entry.end.saturating_add(1),
         Phase::Ended => return cancel_timer(entry, cx),
     };
+
     let left = Duration::from_micros(due.saturating_sub(cx.now().0));
     let command = Command::Due(pb::Due { version: entry.version });
     cx.timer_for(keys::of(entry), TIMER).after(left, pb::Command { command: Some(command) });
@@ -66,8 +67,10 @@ pub(crate) fn announce(head: &Head<'_, Campaign>, key: &str, due: &pb::Due, cx: 
     if current <= announced {
         return;
     }
+
     entry.set_phase(current);
     set_timer(&entry, cx);
+
     let key = keys::emit_key(entry.id, entry.campaign);
     let mut emit = |event| cx.emit_for(key.clone(), pb::Event { event: Some(event) });
     if announced < Phase::Live {

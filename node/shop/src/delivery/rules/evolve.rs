@@ -3,9 +3,15 @@ use corduroy::service::At;
 use corduroy_shop_proto::delivery::{self as pb, Status, event::Event};
 use std::cmp::Ordering;
 
-/// Orders the checkout attempts of one order: earlier attempts have a lower rank.
-pub(crate) fn rank(id: Option<&pb::HoldId>) -> (u64, u32) {
-    id.map_or((0, 0), |id| (id.incarnation, id.attempt))
+/// Sorts the checkout attempts of one order: earlier attempts have a lower rank.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    incarnation: u64,
+    attempt: u32,
+}
+
+pub(crate) fn rank(id: Option<&pb::HoldId>) -> Rank {
+    id.map(|id| Rank { incarnation: id.incarnation, attempt: id.attempt }).unwrap_or_default()
 }
 
 pub(crate) fn evolve(state: &mut Option<pb::Delivery>, event: &Event, at: At) {
@@ -15,6 +21,7 @@ pub(crate) fn evolve(state: &mut Option<pb::Delivery>, event: &Event, at: At) {
         }
         Event::Refused(refused) => (&refused.hold, &refused.customer, 0),
     };
+
     // The status that this attempt has so far. `None`: the event is the first one of this attempt.
     let before = match state {
         Some(state) => match rank(state.hold.as_ref()).cmp(&rank(hold.as_ref())) {
@@ -32,6 +39,7 @@ pub(crate) fn evolve(state: &mut Option<pb::Delivery>, event: &Event, at: At) {
         (Event::Delivered(_), Some(Status::Scheduled)) => Status::Delivered,
         _ => return,
     };
+
     let hold = hold.clone();
     let customer = customer.clone();
     let at = at.time.0;

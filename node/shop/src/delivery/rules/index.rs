@@ -2,7 +2,7 @@
 use corduroy::service::IndexKey;
 use corduroy_shop_proto::delivery::{self as pb, Status};
 
-/// Increment it when [`of`] returns other keys: then the index is rebuilt.
+/// Version of the indexes. Increment it when [`of`] returns other keys: the indexes are then rebuilt.
 pub(crate) const VERSION: u16 = 1;
 /// The names of the indexes.
 pub(crate) const NAMES: &[&str] = &["day", "state"];

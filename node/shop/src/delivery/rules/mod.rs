@@ -23,7 +23,7 @@ mod tests;
 
 use crate::settings::Settings;
 use corduroy::service::{
-    At, Contract as _, Decide, Head, IndexKey, Input, Refusal, Service, Sources, Unreadable, contract,
+    At, Contract as _, Decide, Head, IndexKey, Input, Recipients, Refusal, Service, Sources, Unreadable, contract,
 };
 use corduroy_shop_proto::{
     delivery::{self as pb, Status, command::Command, event::Event},
@@ -98,43 +98,46 @@ impl Service for Delivery {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.oneof::<order::OrderContract, _>(
-            |event| event.event,
-            |event, _, to| {
-                let mut send = |order: String, command| to.send(order, pb::Command { command: Some(command) });
-                let request = |id, customer| pb::Request { id: Some(id), customer };
-                match event {
-                    OrderEvent::DeliveryRequested(requested) => {
-                        let (id, customer) = hold_of(requested.attempt)?;
-                        send(id.order.clone(), Command::Hold(request(id, customer)));
-                    }
-                    OrderEvent::Confirmed(confirmed) if confirmed.delivery => {
-                        let (id, customer) = hold_of(confirmed.attempt)?;
-                        send(id.order.clone(), Command::Schedule(request(id, customer)));
-                        to.can_wait();
-                    }
-                    OrderEvent::DeliveryReleaseRequested(release) => {
-                        let (id, _) = hold_of(release.attempt)?;
-                        send(id.order.clone(), Command::Void(id));
-                    }
-                    OrderEvent::Delivered(delivered) if delivered.needs_delivery => {
-                        let (order, incarnation, attempt) = (delivered.order, delivered.incarnation, delivered.attempt);
-                        send(order.clone(), Command::Deliver(pb::HoldId { order, incarnation, attempt }));
-                    }
-                    OrderEvent::Seeded(seeded) => {
-                        for ended in seeded.ended.into_iter().filter(|ended| ended.delivery) {
-                            let (id, _) = hold_of(ended.attempt)?;
-                            send(id.order.clone(), Command::Void(id));
-                        }
-                    }
-                    _ => {}
-                }
-                Ok(())
-            },
-        );
+        on.oneof::<order::OrderContract, _>(|event| event.event, |event, _, to| route(event, to));
     }
 }
 
+/// Turns an event of an order into commands for its delivery.
+fn route(event: OrderEvent, to: &mut Recipients<'_, Delivery>) -> Result<(), Unreadable> {
+    match event {
+        OrderEvent::DeliveryRequested(requested) => {
+            let (id, customer) = hold_of(requested.attempt)?;
+            send(to, id.order.clone(), Command::Hold(pb::Request { id: Some(id), customer }));
+        }
+        OrderEvent::Confirmed(confirmed) if confirmed.delivery => {
+            let (id, customer) = hold_of(confirmed.attempt)?;
+            send(to, id.order.clone(), Command::Schedule(pb::Request { id: Some(id), customer }));
+            to.can_wait();
+        }
+        OrderEvent::DeliveryReleaseRequested(release) => {
+            let (id, _) = hold_of(release.attempt)?;
+            send(to, id.order.clone(), Command::Void(id));
+        }
+        OrderEvent::Delivered(delivered) if delivered.needs_delivery => {
+            let order::OrderDelivered { order, incarnation, attempt, .. } = delivered;
+            send(to, order.clone(), Command::Deliver(pb::HoldId { order, incarnation, attempt }));
+        }
+        OrderEvent::Seeded(seeded) => {
+            for ended in seeded.ended.into_iter().filter(|ended| ended.delivery) {
+                let (id, _) = hold_of(ended.attempt)?;
+                send(to, id.order.clone(), Command::Void(id));
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn send(to: &mut Recipients<'_, Delivery>, order: String, command: Command) {
+    to.send(order, pb::Command { command: Some(command) });
+}
+
+/// The id of the hold for a checkout attempt, and the customer.
 fn hold_of(attempt: Option<order::Attempt>) -> Result<(pb::HoldId, String), Unreadable> {
     let attempt = attempt.ok_or_else(|| Unreadable("the order event has no attempt".into()))?;
     let id = pb::HoldId { order: attempt.order, incarnation: attempt.incarnation, attempt: attempt.attempt };
@@ -188,7 +191,8 @@ impl<'a> CheckoutAttempt<'a> {
         if let StoredAttempt::Earlier(earlier) = &self.stored
             && earlier.status() == Status::Held
         {
-            let (hold, customer) = (earlier.hold.clone(), earlier.customer.clone());
+            let hold = earlier.hold.clone();
+            let customer = earlier.customer.clone();
             self.emit(Event::Voided(pb::Slot { hold, customer, day: earlier.day, counted: true }), cx);
         }
     }
@@ -206,11 +210,13 @@ impl Delivery {
             },
             StoredAttempt::Later => Err("voided"),
         };
+
         attempt.release_earlier(cx);
         let event = match day {
             Ok(day) => Event::Held(attempt.slot(customer, day, true)),
             Err(reason) => {
-                let (from, to) = calendar.days();
+                let from = calendar.first_day();
+                let to = calendar.last_day();
                 let hold = Some(attempt.id.clone());
                 let customer = customer.into();
                 let reason = reason.into();
@@ -230,6 +236,7 @@ impl Delivery {
             StoredAttempt::Same(state) if state.status() == Status::Held => attempt.slot(customer, state.day, false),
             StoredAttempt::Same(_) | StoredAttempt::Later => return,
         };
+
         attempt.release_earlier(cx);
         attempt.emit(Event::Scheduled(slot), cx);
     }

@@ -26,14 +26,19 @@ impl<'a> Calendar<'a> {
         Calendar { settings, first, taken: &partition.days }
     }
 
-    /// The first and the last possible day.
-    pub(crate) fn days(&self) -> (i64, i64) {
-        (self.first, self.first.saturating_add(self.settings.delivery_horizon_days).saturating_sub(1))
+    /// The first possible day.
+    pub(crate) fn first_day(&self) -> i64 {
+        self.first
+    }
+
+    /// The last possible day.
+    pub(crate) fn last_day(&self) -> i64 {
+        self.first.saturating_add(self.settings.delivery_horizon_days).saturating_sub(1)
     }
 
     /// The earliest possible day with a free slot.
     pub(crate) fn first_free(&self) -> Option<i64> {
-        self.earliest().filter(|day| *day <= self.days().1)
+        self.earliest().filter(|day| *day <= self.last_day())
     }
 
     /// A day for a delivery that cannot be refused: the earliest one with a free slot, even beyond the horizon. If the
@@ -48,7 +53,8 @@ impl<'a> Calendar<'a> {
         if capacity <= 0 {
             return None;
         }
-        // Days without an entry are free, so one of the first `taken.len() + 1` days is.
+
+        // Days without an entry are free, so one of the first `taken.len() + 1` days is free.
         let tries = i64::try_from(self.taken.len()).unwrap_or(i64::MAX);
         (0..=tries).map(|day| self.first.saturating_add(day)).find(|day| self.taken_on(*day) < capacity)
     }
@@ -61,24 +67,26 @@ impl<'a> Calendar<'a> {
 
 /// Updates the number of taken slots after an event.
 pub(crate) fn count(partition: &mut pb::Partition, event: &Event, time: Timestamp) {
-    let (slot, more) = match event {
+    let (slot, change) = match event {
         Event::Held(slot) | Event::Scheduled(slot) => (slot, 1),
         Event::Voided(slot) => (slot, -1),
         Event::Refused(_) | Event::Delivered(_) => return,
     };
+
     let oldest = day_of(time).saturating_sub(KEPT_DAYS);
     let days = &mut partition.days;
     days.retain(|day| day.day >= oldest);
+
     if !slot.counted {
         return;
     }
     match days.binary_search_by_key(&slot.day, |day| day.day) {
         Ok(place) => {
             if let Some(day) = days.get_mut(place) {
-                day.taken = day.taken.saturating_add(more);
+                day.taken = day.taken.saturating_add(change);
             }
         }
-        Err(place) => days.insert(place, pb::Day { day: slot.day, taken: more }),
+        Err(place) => days.insert(place, pb::Day { day: slot.day, taken: change }),
     }
     days.retain(|day| day.taken > 0);
 }

@@ -4,7 +4,7 @@ use crate::measure::idle::until_idle;
 use corduroy::{cli::Failure, cluster::Cluster};
 use corduroy_client::{Client, ReadOptions};
 
-/// Limit for the appends of the client, in bytes. It only reads.
+/// Limit for the appends of the client, in bytes. The audit only reads, so any limit will do.
 const IN_FLIGHT: usize = 1 << 20;
 
 impl Ledger {
@@ -15,6 +15,7 @@ impl Ledger {
     pub async fn read(cluster: &Cluster) -> Result<Ledger, Failure> {
         let nodes: Vec<String> = cluster.ids().into_iter().map(|id| cluster.node(id).admin()).collect();
         until_idle(&cluster.admin()?, &nodes).await?;
+
         let client = cluster.client(IN_FLIGHT).await?;
         let mut ledger = Ledger::default();
         for topic in TOPICS {
@@ -33,6 +34,7 @@ async fn read(client: &Client, topic: &str, partition: u32, ledger: &mut Ledger)
         if page.records.is_empty() {
             return Ok(());
         }
+
         for record in page.records {
             if record.offset != next {
                 return Err(Failure::refused(format!("{topic}/{partition} has no record at offset {next}")));

@@ -14,6 +14,7 @@ pub(crate) fn answer(settings: &Settings, work: &mut Work<'_, '_>, answer: &pb::
     if order.incarnation != answer.incarnation || order.attempt != answer.attempt {
         return;
     }
+
     let hold = order.holds.iter().find(|hold| evolve::is_of(hold, answer.participant(), answer.partition));
     let Some(before) = hold.map(|hold| hold.status()) else { return };
     match (before, answer.status()) {
@@ -22,6 +23,7 @@ pub(crate) fn answer(settings: &Settings, work: &mut Work<'_, '_>, answer: &pb::
         // A refused or voided hold never changes again.
         _ => return,
     }
+
     match (order.status(), answer.status()) {
         (Status::Reserving, HoldStatus::Held) => held(settings, work, answer),
         (Status::Reserving, HoldStatus::Refused) => refused(settings, work, answer),
@@ -46,6 +48,7 @@ fn held(settings: &Settings, work: &mut Work<'_, '_>, answer: &pb::HoldAnswer) {
     let attempt = Some(work.attempt());
     let partition = answer.partition;
     let position = answer.position;
+
     match answer.participant() {
         Participant::Payment => {
             let available = answer.available;
@@ -77,6 +80,7 @@ fn refused(settings: &Settings, work: &mut Work<'_, '_>, answer: &pb::HoldAnswer
     let position = answer.position;
     let refusal = answer.refusal.clone().unwrap_or_default();
     let available = refusal.available;
+
     work.emit(match answer.participant() {
         Participant::Payment => Event::PaymentDeclined(pb::PaymentDeclined { attempt, available, partition, position }),
         Participant::Stock => {
@@ -84,9 +88,10 @@ fn refused(settings: &Settings, work: &mut Work<'_, '_>, answer: &pb::HoldAnswer
             Event::StockDeclined(pb::StockDeclined { attempt, partition, position, item, available })
         }
         Participant::Delivery => {
-            let (from_day, to_day) = (refusal.from_day, refusal.to_day);
+            let pb::Refusal { from_day, to_day, .. } = refusal;
             Event::DeliveryDeclined(pb::DeliveryDeclined { attempt, position, from_day, to_day, partition })
         }
     });
+
     release::fail(settings, work, refusal);
 }

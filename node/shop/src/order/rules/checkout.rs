@@ -40,6 +40,9 @@ pub(crate) fn checkout(settings: &Settings, work: &mut Work<'_, '_>, asked: &pb:
 /// Begins an attempt for an open order. If the caller `waits`, it is answered with the outcome. Otherwise the calling
 /// function has to reply.
 pub(crate) fn start(settings: &Settings, work: &mut Work<'_, '_>, prices: &[Line], waits: bool) -> Result<(), Refusal> {
+    let status = work.order.status();
+    assert_eq!(status, Status::Open, "a checkout attempt of order {} begins, but the order is not open", work.key);
+
     let timeout = if waits { settings.saga_timeout } else { settings.saga_async_timeout };
     let attempt = pb::Attempt { attempt: work.order.attempt.saturating_add(1), ..work.attempt() };
     if work.order.lines.is_empty() {
@@ -49,22 +52,14 @@ pub(crate) fn start(settings: &Settings, work: &mut Work<'_, '_>, prices: &[Line
         confirm(settings, work);
         return Ok(());
     }
-    let mut priced = work.order.lines.clone();
-    let mut used: BTreeMap<&str, i64> = BTreeMap::new();
-    for (line, asked) in priced.iter_mut().zip(&work.order.lines).filter(|(line, _)| line.price.is_none()) {
-        let price = lines::price_of(prices, &asked.item).ok_or_else(|| refusals::item_missing(&asked.item))?;
-        if price < 0 {
-            return Err(Refusal::rule("prices", format!("the price of item {} is negative", asked.item)));
-        }
-        line.price = Some(price);
-        used.insert(&asked.item, price);
-    }
+
+    let PricedLines { priced, prices } = price_lines(&work.order.lines, prices)?;
     let total = lines::sum(&priced).ok_or_else(lines::total_too_large)?;
-    let price = |(item, price): (&str, i64)| Line { item: item.to_owned(), price: Some(price), ..Line::default() };
-    let prices = used.into_iter().map(price).collect();
+
     let caller = if waits { work.cx.defer() } else { None };
     let timer = pb::AttemptTimer { incarnation: attempt.incarnation, attempt: attempt.attempt };
     work.after(timeout, Command::Deadline(timer));
+
     let micros = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
     work.emit(Event::CheckoutStarted(pb::CheckoutStarted {
         attempt: Some(attempt),
@@ -78,17 +73,45 @@ pub(crate) fn start(settings: &Settings, work: &mut Work<'_, '_>, prices: &[Line
     Ok(())
 }
 
+/// The lines of an order at the start of a checkout attempt.
+struct PricedLines {
+    /// All lines, each with a price.
+    priced: Vec<Line>,
+    /// The prices that were filled in, one for each item.
+    prices: Vec<Line>,
+}
+
+/// Fills in the missing prices of lines from the prices that the caller offers.
+fn price_lines(order_lines: &[Line], offered: &[Line]) -> Result<PricedLines, Refusal> {
+    let mut priced = order_lines.to_vec();
+    let mut used: BTreeMap<&str, i64> = BTreeMap::new();
+    for (line, asked) in priced.iter_mut().zip(order_lines).filter(|(line, _)| line.price.is_none()) {
+        let price = lines::price_of(offered, &asked.item).ok_or_else(|| refusals::item_missing(&asked.item))?;
+        if price < 0 {
+            return Err(Refusal::rule("prices", format!("the price of item {} is negative", asked.item)));
+        }
+        line.price = Some(price);
+        used.insert(&asked.item, price);
+    }
+
+    let prices =
+        used.into_iter().map(|(item, price)| Line { item: item.to_owned(), price: Some(price), ..Line::default() });
+    Ok(PricedLines { priced, prices: prices.collect() })
+}
+
 /// Requests holds from all partitions of stock that have an item of the order. `false`: this node does not know the
 /// number of partitions yet.
 pub(crate) fn request_stock(work: &mut Work<'_, '_>) -> bool {
     let Some(partitions) = work.cx.place().peers.get("stock").copied().filter(|partitions| *partitions > 0) else {
         return false;
     };
+
     let mut parts: BTreeMap<u32, Vec<Line>> = BTreeMap::new();
     for line in lines::merge(&work.order.lines) {
         parts.entry(partition_of(&line.item, partitions)).or_default().push(line);
     }
     let parts = parts.into_iter().map(|(partition, lines)| pb::StockPart { partition, lines }).collect();
+
     let attempt = Some(work.attempt());
     work.emit(Event::StockRequested(pb::StockRequested { attempt, parts }));
     true
@@ -114,9 +137,13 @@ pub(crate) fn confirm_if_held(settings: &Settings, work: &mut Work<'_, '_>) {
 /// Confirms the order. This is the pivot of the saga: all holds will now be posted.
 fn confirm(settings: &Settings, work: &mut Work<'_, '_>) {
     let before = work.order.clone();
-    let stock = before.holds.iter().filter(|hold| hold.participant() == Participant::Stock);
+    let is_all_held = before.holds.iter().all(|hold| hold.status() == HoldStatus::Held);
+    assert!(is_all_held, "order {} is confirmed with the holds {:?}", work.key, before.holds);
+
     work.cancel_timer();
     work.add_hold_positions();
+
+    let stock = before.holds.iter().filter(|hold| hold.participant() == Participant::Stock);
     let delivery = ships(&before) && settings.delivers;
     work.emit(Event::Confirmed(pb::OrderConfirmed {
         attempt: Some(work::attempt(&before)),
@@ -134,6 +161,7 @@ fn confirm(settings: &Settings, work: &mut Work<'_, '_>) {
         let customer = before.customer.clone();
         work.emit(Event::Completed(pb::OrderCompleted { order, customer }));
     }
+
     work.reply_to(&before.checkouts);
     let closed = refusals::closed(&work.order);
     work.refuse_to(&before.cancels, &closed);

@@ -12,7 +12,7 @@ use pb::{Kind, Status, event::Event};
 /// so the event of such an order has its total as both net and gross, and the VAT rate of its order date.
 pub(crate) fn deliver(settings: &Settings, work: &mut Work<'_, '_>) -> Result<(), Refusal> {
     match work.order.status() {
-        // The reply says that it was delivered before. A request for the next order to deliver then chooses another.
+        // The reply says that the order was delivered before. A request for the next order to deliver then chooses another.
         Status::Delivered => {
             work.cx.reply_with(reply_for(work.key, true));
             return Ok(());
@@ -37,13 +37,17 @@ pub(crate) fn deliver(settings: &Settings, work: &mut Work<'_, '_>) -> Result<()
                 order: order.id,
                 customer: order.customer.clone(),
             }));
+
             if !order.completed {
-                let (order, customer) = (work.key.to_owned(), order.customer);
-                work.emit(Event::Completed(pb::OrderCompleted { order, customer }));
+                work.emit(Event::Completed(pb::OrderCompleted {
+                    order: work.key.to_owned(),
+                    customer: order.customer,
+                }));
             }
         }
         _ => return Err(refusals::not_deliverable(&work.order)),
     }
+
     work.reply();
     Ok(())
 }

@@ -11,6 +11,7 @@ pub(crate) fn evolve(state: &mut Option<pb::State>, key: &str, event: &pb::Event
     if key.starts_with(references::REF) || key.starts_with(references::DUE) {
         return alias(state, event);
     }
+
     match event {
         Event::Seeded(_) => *state = None,
         Event::Placed(_) => {
@@ -26,8 +27,8 @@ pub(crate) fn evolve(state: &mut Option<pb::State>, key: &str, event: &pb::Event
     }
 }
 
-/// Applies an event to an alias. It exists from the event that places or confirms its order until the next event that
-/// concerns it.
+/// Applies an event to an alias. An alias exists from the event that places or confirms its order until the next event
+/// that concerns the alias.
 fn alias(state: &mut Option<pb::State>, event: &Event) {
     let order = match event {
         Event::Placed(placed) => Some(placed.order.clone()),
@@ -63,14 +64,7 @@ pub(crate) fn apply(order: &mut pb::Order, event: &Event, at: At) {
         Event::PaymentDeclined(e) => {
             answer(order, Participant::Payment, e.partition, HoldStatus::Refused, e.position);
         }
-        Event::StockRequested(requested) => {
-            let hold = |part: &pb::StockPart| Hold {
-                partition: part.partition,
-                lines: part.lines.clone(),
-                ..requested_hold(Participant::Stock)
-            };
-            order.holds.extend(requested.parts.iter().map(hold));
-        }
+        Event::StockRequested(requested) => order.holds.extend(requested.parts.iter().map(requested_stock_hold)),
         Event::StockSecured(e) => answer(order, Participant::Stock, e.partition, HoldStatus::Held, e.position),
         Event::StockDeclined(e) => answer(order, Participant::Stock, e.partition, HoldStatus::Refused, e.position),
         Event::DeliveryRequested(_) => order.holds.push(requested_hold(Participant::Delivery)),
@@ -125,6 +119,7 @@ fn new(placed: &pb::OrderPlaced, at: At) -> pb::Order {
         content: placed.content,
         ..pb::Order::default()
     };
+
     match placed.kind() {
         Kind::Items => order.gross = lines::sum_or_max(&order.lines),
         Kind::Value => order.set_status(Status::Confirmed),
@@ -139,10 +134,12 @@ fn start(order: &mut pb::Order, started: &pb::CheckoutStarted, at: At) {
     order.last_refusal = None;
     order.checkouts = non_empty(&started.caller).into_iter().collect();
     order.deadline = started.deadline;
+
     for line in order.lines.iter_mut().filter(|line| line.price.is_none()) {
         line.price = lines::price_of(&started.prices, &line.item);
     }
     order.gross = started.total;
+
     // An order without lines needs no holds.
     order.holds = if order.lines.is_empty() { Vec::new() } else { vec![requested_hold(Participant::Payment)] };
 }
@@ -160,11 +157,16 @@ fn requested_hold(participant: Participant) -> Hold {
     Hold { participant: participant.into(), status: HoldStatus::Asked.into(), ..Hold::default() }
 }
 
+fn requested_stock_hold(part: &pb::StockPart) -> Hold {
+    Hold { partition: part.partition, lines: part.lines.clone(), ..requested_hold(Participant::Stock) }
+}
+
 /// Records the answer of a participant in its hold.
 fn answer(order: &mut pb::Order, participant: Participant, partition: u32, status: HoldStatus, position: u64) {
     if let Some(hold) = order.holds.iter_mut().find(|hold| is_of(hold, participant, partition)) {
         hold.set_status(status);
-        (hold.partition, hold.position) = (partition, position);
+        hold.partition = partition;
+        hold.position = position;
     }
 }
 

@@ -19,6 +19,7 @@ pub(crate) fn add(settings: &Settings, work: &mut Work<'_, '_>, line: &Line) -> 
     let mut lines = work.order.lines.clone();
     lines.push(line.clone());
     check_all(settings, &lines)?;
+
     let changed = line_changed(work, line, &lines);
     work.emit(Event::LineAdded(changed));
     work.reply();
@@ -29,16 +30,18 @@ pub(crate) fn add(settings: &Settings, work: &mut Work<'_, '_>, line: &Line) -> 
 pub(crate) fn remove(work: &mut Work<'_, '_>, item: &str) -> Result<(), Refusal> {
     check_open(&work.order)?;
     let Some(newest) = newest(&work.order.lines, item) else { return Err(refusals::unknown_item(item)) };
+
     let mut lines = work.order.lines.clone();
     let line = lines.remove(newest);
     let changed = line_changed(work, &line, &lines);
     work.emit(Event::LineRemoved(changed));
+
     let reply = reply_for(work.key, false);
     work.cx.reply_with(move |head| pb::Reply { line: Some(line), ..reply(head) });
     Ok(())
 }
 
-/// The event for a change of a line. `lines`: the lines of the order after it.
+/// The event for a change of a line. `lines`: the lines of the order after the change.
 fn line_changed(work: &Work<'_, '_>, line: &Line, lines: &[Line]) -> pb::LineChanged {
     pb::LineChanged {
         order: work.key.to_owned(),

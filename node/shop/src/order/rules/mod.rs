@@ -45,7 +45,7 @@ pub use self::{
     index::{day_of, of_customer, of_day, of_status},
     lines::sum_or_max as total_of,
     references::{DUE, due_key, order_ref, parse_ref, partition_of_ref, ref_key},
-    status::{StatusNames, hold_status, step, total},
+    status::{S1Status, StatusNames, hold_status, step, total},
     work::name as participant_name,
 };
 
@@ -85,6 +85,7 @@ impl Service for Order {
             cx.fault("unknown command");
             return Ok(());
         };
+
         let order = match (command, work::find(head, input.key)) {
             (Command::Place(place), order) => return place::place(settings, head, input.key, place, order, cx),
             (Command::Seed(seed), _) => return seed::seed(head, seed, cx),
@@ -93,13 +94,14 @@ impl Service for Order {
                 return Ok(());
             }
             (_, Some(order)) => order,
-            // These come from participants and timers, so no client waits. For a missing order there is nothing to do.
+            // These commands come from participants and timers, so no client waits. For a missing order there is nothing to do.
             (Command::Answer(_) | Command::Deadline(_) | Command::ReleaseWait(_) | Command::LinkVoucher(_), None) => {
                 cx.ignore();
                 return Ok(());
             }
             (_, None) => return Err(refusals::unknown_order(input.key)),
         };
+
         let mut work = Work::new(head, input.key, order, cx);
         match command {
             Command::AddLine(line) => lines::add(settings, &mut work, line)?,

@@ -14,7 +14,7 @@ use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Places an order. If an order with this id exists, the content is compared: the same content has no further effect,
-/// other content is refused. Unlike idempotency keys, which are forgotten after some time, this protects forever.
+/// other content is refused. Unlike idempotency keys, which are forgotten after some time, this comparison protects forever.
 pub(crate) fn place(
     settings: &Settings,
     head: &Head<'_, Order>,
@@ -31,13 +31,15 @@ pub(crate) fn place(
         cx.reply_with(work::reply_for(key, false));
         return Ok(());
     }
+
     let order_date = place.order_date.unwrap_or(cx.now().0);
-    let (vat_bp, gross) = check(settings, key, place, order_date)?;
+    let TaxedAmount { vat_bp, gross } = check(settings, key, place, order_date)?;
     let here = cx.place();
     let Some(number) = references::number(head.partition().counter, here.partition, here.partitions) else {
         cx.fault("there are no order numbers left");
         return Ok(());
     };
+
     let value = place.kind() == Kind::Value;
     let mut work = Work::new(head, key, pb::Order::default(), cx);
     work.emit(Event::Placed(pb::OrderPlaced {
@@ -55,6 +57,7 @@ pub(crate) fn place(
         ref_key: references::ref_key(number),
         due_key: if value { references::due_key(order_date, key) } else { String::new() },
     }));
+
     if place.checkout && !value {
         checkout::start(settings, &mut work, &place.prices, false)?;
     }
@@ -62,9 +65,17 @@ pub(crate) fn place(
     Ok(())
 }
 
-/// Checks an order. Returns the VAT rate in basis points and the amount with tax, in cents. Both are 0 for items, whose
-/// prices include the tax.
-fn check(settings: &Settings, key: &str, place: &pb::Place, order_date: u64) -> Result<(u32, i64), Refusal> {
+/// The tax rate and the total of an order for an amount. Both are 0 for items, whose prices include the tax.
+#[derive(Default)]
+struct TaxedAmount {
+    /// The VAT rate in basis points.
+    vat_bp: u32,
+    /// The amount with tax, in cents.
+    gross: i64,
+}
+
+/// Checks an order, and adds the tax to its amount.
+fn check(settings: &Settings, key: &str, place: &pb::Place, order_date: u64) -> Result<TaxedAmount, Refusal> {
     check_id("id", key)?;
     if place.kind() == Kind::Items || !place.customer.is_empty() {
         check_id("customer", &place.customer)?;
@@ -76,19 +87,22 @@ fn check(settings: &Settings, key: &str, place: &pb::Place, order_date: u64) -> 
             lines::check(&format!("lines[{at}]"), line)?;
         }
         lines::check_all(settings, &place.lines)?;
-        return Ok((0, 0));
+        return Ok(TaxedAmount::default());
     }
+
     if place.net < 0 {
         return Err(Refusal::rule("net", "the number is negative"));
     }
     if !place.lines.is_empty() {
         return Err(Refusal::rule("lines", "an order for an amount cannot have lines"));
     }
+
     let vat_bp = settings.vat_bp(order_date);
-    Ok((vat_bp, settings::gross(place.net, vat_bp).ok_or_else(lines::total_too_large)?))
+    let gross = settings::gross(place.net, vat_bp).ok_or_else(lines::total_too_large)?;
+    Ok(TaxedAmount { vat_bp, gross })
 }
 
-/// Other keys, such as those with a slash, belong to aliases and holds.
+/// Refuses a text that is not an id. Other keys, such as those with a slash, belong to aliases and holds.
 fn check_id(path: &str, id: &str) -> Result<(), Refusal> {
     if ids::is_id(id) {
         Ok(())

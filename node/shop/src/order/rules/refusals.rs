@@ -73,7 +73,8 @@ pub(crate) fn attempt_failed(order: &pb::Order, refusal: &pb::Refusal) -> Refusa
                 .number("price", *price)
         }
         "no-delivery-slot" => {
-            let (from, to) = (date(*from_day), date(*to_day));
+            let from = date(*from_day);
+            let to = date(*to_day);
             Refusal::new(reason, format!("no delivery slot from {from} to {to}")).text("from", from).text("to", to)
         }
         "checkout-timeout" => {

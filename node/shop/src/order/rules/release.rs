@@ -17,8 +17,10 @@ const STEPS: [Participant; 3] = [Participant::Delivery, Participant::Stock, Part
 /// Ends an attempt that cannot succeed any more.
 pub(crate) fn fail(settings: &Settings, work: &mut Work<'_, '_>, refusal: pb::Refusal) {
     let Some(step) = next_step(&work.order) else { return reject(work, refusal) };
+
     let timer = pb::AttemptTimer { incarnation: work.order.incarnation, attempt: work.order.attempt };
     work.after(settings.saga_release_wait, Command::ReleaseWait(timer));
+
     let attempt = Some(work.attempt());
     work.emit(Event::AttemptFailed(pb::AttemptFailed { attempt, refusal: Some(refusal) }));
     request(work, step);
@@ -40,6 +42,7 @@ fn request(work: &mut Work<'_, '_>, step: Participant) {
     let stock = work.order.holds.iter().filter(|hold| hold.participant() == Participant::Stock && may_be_held(hold));
     let stock = stock.filter(|_| step == Participant::Stock);
     let stock_partitions = stock.map(|hold| hold.partition).collect();
+
     let request = pb::ReleaseRequested { attempt: Some(work.attempt()), stock_partitions };
     work.emit(match step {
         Participant::Delivery => Event::DeliveryReleaseRequested(request),
@@ -52,12 +55,14 @@ fn request(work: &mut Work<'_, '_>, step: Participant) {
 pub(crate) fn proceed(work: &mut Work<'_, '_>, before: Option<Participant>) {
     let next = next_step(&work.order);
     let Some(done) = before.filter(|_| next != before) else { return };
+
     let released = pb::Released { attempt: Some(work.attempt()) };
     work.emit(match done {
         Participant::Delivery => Event::DeliveryReleased(released),
         Participant::Stock => Event::StockReleased(released),
         Participant::Payment => Event::PaymentReleased(released),
     });
+
     match next {
         Some(next) => request(work, next),
         None => {
@@ -72,6 +77,7 @@ fn reject(work: &mut Work<'_, '_>, refusal: pb::Refusal) {
     let before = work.order.clone();
     work.cancel_timer();
     work.add_hold_positions();
+
     let failure = refusals::attempt_failed(&before, &refusal);
     let attempt = Some(work.attempt());
     let released = before.holds.iter().any(|hold| hold.status() == HoldStatus::Voided);
@@ -79,6 +85,7 @@ fn reject(work: &mut Work<'_, '_>, refusal: pb::Refusal) {
     if before.cancelling {
         super::cancel::end(work);
     }
+
     work.refuse_to(&before.checkouts, &failure);
     work.reply_to(&before.cancels);
 }
@@ -88,6 +95,7 @@ pub(crate) fn deadline(settings: &Settings, work: &mut Work<'_, '_>, timer: &pb:
     if !work.is_of(timer) || work.order.status() != Status::Reserving {
         return;
     }
+
     let reason = "checkout-timeout".to_owned();
     let step = current_step(&work.order).to_owned();
     fail(settings, work, pb::Refusal { reason, step, ..pb::Refusal::default() });
@@ -104,9 +112,11 @@ pub(crate) fn release_wait(work: &mut Work<'_, '_>, timer: &pb::AttemptTimer) {
     if !work.is_of(timer) || work.order.status() != Status::Releasing || work.order.checkouts.is_empty() {
         return;
     }
+
     let refusal = work.order.last_refusal.clone().unwrap_or_default();
     let refusal = refusals::attempt_failed(&work.order, &refusal).flag("releasePending", true);
     let callers = work.order.checkouts.clone();
+
     work.emit(Event::CallersTold(pb::CallersTold { order: work.key.to_owned() }));
     work.add_hold_positions();
     work.refuse_to(&callers, &refusal);

@@ -8,10 +8,34 @@ use pb::{HoldStatus, Participant, command::Command};
 struct ParticipantAnswer {
     participant: Participant,
     status: HoldStatus,
-    /// Order id, incarnation and attempt.
-    hold: Option<(String, u64, u32)>,
+    hold: Option<HoldId>,
     refusal: Option<pb::Refusal>,
     available: i64,
+}
+
+/// The checkout attempt that a hold belongs to. Each participant has its own message for it.
+struct HoldId {
+    order: String,
+    incarnation: u64,
+    attempt: u32,
+}
+
+impl From<payment::HoldId> for HoldId {
+    fn from(id: payment::HoldId) -> Self {
+        HoldId { order: id.order, incarnation: id.incarnation, attempt: id.attempt }
+    }
+}
+
+impl From<stock::HoldId> for HoldId {
+    fn from(id: stock::HoldId) -> Self {
+        HoldId { order: id.order, incarnation: id.incarnation, attempt: id.attempt }
+    }
+}
+
+impl From<delivery::HoldId> for HoldId {
+    fn from(id: delivery::HoldId) -> Self {
+        HoldId { order: id.order, incarnation: id.incarnation, attempt: id.attempt }
+    }
 }
 
 pub(crate) fn sources(on: &mut Sources<Order>) {
@@ -40,9 +64,10 @@ fn route(
     to: &mut Recipients<'_, Order>,
 ) -> Result<(), Unreadable> {
     let Some(ParticipantAnswer { participant, status, hold, refusal, available }) = parsed else { return Ok(()) };
-    let Some((order, incarnation, attempt)) = hold else {
+    let Some(HoldId { order, incarnation, attempt }) = hold else {
         return Err(Unreadable(format!("answer of {} without a hold", work::name(participant))));
     };
+
     let answer = pb::HoldAnswer {
         participant: participant.into(),
         partition: source.partition,
@@ -60,8 +85,7 @@ fn route(
 fn from_voucher(event: voucher::event::Event, to: &mut Recipients<'_, Order>) {
     if let voucher::event::Event::Issued(issued) = event {
         let relative = issued.kind() == voucher::Kind::Relative;
-        let (code, strategy, value) = (issued.code, issued.strategy, issued.value);
-        let voucher = Some(pb::Voucher { code, strategy, relative, value });
+        let voucher = Some(pb::Voucher { code: issued.code, strategy: issued.strategy, relative, value: issued.value });
         let linked = pb::Linked { order: issued.order.clone(), incarnation: issued.incarnation, voucher };
         to.send(issued.order, pb::Command { command: Some(Command::LinkVoucher(linked)) });
     }
@@ -69,8 +93,7 @@ fn from_voucher(event: voucher::event::Event, to: &mut Recipients<'_, Order>) {
 
 fn from_payment(event: payment::event::Event) -> Option<ParticipantAnswer> {
     use payment::event::Event;
-    let id = |hold: Option<payment::HoldId>| hold.map(|hold| (hold.order, hold.incarnation, hold.attempt));
-    let answer = |hold, status| ParticipantAnswer::new(Participant::Payment, status, id(hold));
+    let answer = |hold: Option<payment::HoldId>, status| ParticipantAnswer::new(Participant::Payment, status, hold);
     Some(match event {
         Event::Held(held) => ParticipantAnswer { available: held.available, ..answer(held.hold, HoldStatus::Held) },
         Event::Refused(refused) => answer(refused.hold, HoldStatus::Refused).with_refusal(pb::Refusal {
@@ -88,8 +111,7 @@ fn from_payment(event: payment::event::Event) -> Option<ParticipantAnswer> {
 
 fn from_stock(event: stock::event::Event) -> Option<ParticipantAnswer> {
     use stock::event::Event;
-    let id = |hold: Option<stock::HoldId>| hold.map(|hold| (hold.order, hold.incarnation, hold.attempt));
-    let answer = |hold, status| ParticipantAnswer::new(Participant::Stock, status, id(hold));
+    let answer = |hold: Option<stock::HoldId>, status| ParticipantAnswer::new(Participant::Stock, status, hold);
     Some(match event {
         Event::Held(held) => answer(held.hold, HoldStatus::Held),
         Event::Refused(refused) => answer(refused.hold, HoldStatus::Refused).with_refusal(pb::Refusal {
@@ -112,8 +134,7 @@ fn from_stock(event: stock::event::Event) -> Option<ParticipantAnswer> {
 
 fn from_delivery(event: delivery::event::Event) -> Option<ParticipantAnswer> {
     use delivery::event::Event;
-    let id = |hold: Option<delivery::HoldId>| hold.map(|hold| (hold.order, hold.incarnation, hold.attempt));
-    let answer = |hold, status| ParticipantAnswer::new(Participant::Delivery, status, id(hold));
+    let answer = |hold: Option<delivery::HoldId>, status| ParticipantAnswer::new(Participant::Delivery, status, hold);
     Some(match event {
         Event::Held(held) => answer(held.hold, HoldStatus::Held),
         Event::Refused(refused) => answer(refused.hold, HoldStatus::Refused).with_refusal(pb::Refusal {
@@ -128,8 +149,8 @@ fn from_delivery(event: delivery::event::Event) -> Option<ParticipantAnswer> {
 }
 
 impl ParticipantAnswer {
-    fn new(participant: Participant, status: HoldStatus, hold: Option<(String, u64, u32)>) -> Self {
-        ParticipantAnswer { participant, status, hold, refusal: None, available: 0 }
+    fn new(participant: Participant, status: HoldStatus, hold: Option<impl Into<HoldId>>) -> Self {
+        ParticipantAnswer { participant, status, hold: hold.map(Into::into), refusal: None, available: 0 }
     }
 
     fn with_refusal(self, refusal: pb::Refusal) -> Self {

@@ -10,13 +10,14 @@ use pb::{Line, Participant, Status, command::Command, event::Event, state::State
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Key of the event. It changes the aggregates that it lists, and not one with this key.
+/// Key of the event. The event changes the aggregates that it lists; no aggregate with this key changes.
 const KEY: &str = "seed";
 
-/// Key of the timer that deletes what the event does not list. It does not wait behind dead letters of seeds.
+/// Key of the timer that deletes the aliases that the event does not list. With its own key, the timer does not wait
+/// behind dead letters of seeds.
 const REST_KEY: &str = "seed/rest";
 
-/// Maximum number of keys that one event lists. They have at most 430 KB, and an event can have 1 MiB.
+/// Maximum number of keys that one event lists. The keys have at most 430 KB, and an event can have 1 MiB.
 const MAX_REPLACED: usize = 10_000;
 
 /// Maximum number of running checkouts that a seed ends. The event lists them in up to 100 bytes each.
@@ -28,18 +29,7 @@ const MAX_ENDED: usize = 2_000;
 /// The event lists the replaced orders and their aliases, to delete them. If there are too many, the rest of the orders
 /// stay stored without effect ([`seeded`]), and a timer deletes the rest of the aliases: a seed without orders.
 pub(crate) fn seed(head: &Head<'_, Order>, seed: &pb::Seed, cx: &mut Decide<'_, Order>) -> Result<(), Refusal> {
-    for (path, is) in [("items", seed.items), ("users", seed.users)] {
-        if is == 0 {
-            return Err(Refusal::rule(path, "expected at least one"));
-        }
-    }
-    if seed.price < 0 {
-        return Err(Refusal::rule("price", "the number is negative"));
-    }
-    // Each order has two lines.
-    if seed.price.checked_mul(2).is_none() {
-        return Err(Refusal::rule("price", "the number is too large"));
-    }
+    check(seed)?;
     let partition = cx.place().partition;
     let partitions = cx.place().partitions;
     let first = head.partition().counter;
@@ -47,6 +37,7 @@ pub(crate) fn seed(head: &Head<'_, Order>, seed: &pb::Seed, cx: &mut Decide<'_, 
     if last.and_then(|last| references::number(last, partition, partitions)).is_none() {
         return Err(Refusal::rule("orders", "there are not enough order numbers left"));
     }
+
     let mut ended = Vec::new();
     let mut replaced = Vec::new();
     // The first digits of the ids of seeded orders.
@@ -56,6 +47,7 @@ pub(crate) fn seed(head: &Head<'_, Order>, seed: &pb::Seed, cx: &mut Decide<'_, 
         if ids::decimal(&key).is_none_or(|number| number >= seed.orders) {
             continue;
         }
+
         if matches!(order.status(), Status::Reserving | Status::Releasing) {
             if ended.len() == MAX_ENDED {
                 let why = format!("more than {MAX_ENDED} of these orders are being checked out");
@@ -69,6 +61,7 @@ pub(crate) fn seed(head: &Head<'_, Order>, seed: &pb::Seed, cx: &mut Decide<'_, 
         }
         replaced.push(key);
     }
+
     if seed.orders == 0 {
         replaced.extend(outdated_aliases(head).take(MAX_REPLACED + 1));
     }
@@ -77,10 +70,29 @@ pub(crate) fn seed(head: &Head<'_, Order>, seed: &pb::Seed, cx: &mut Decide<'_, 
         let rest = Command::Seed(pb::Seed { items: 1, users: 1, ..pb::Seed::default() });
         cx.timer_for(REST_KEY, "rest").after(Duration::ZERO, pb::Command { command: Some(rest) });
     }
+
     let pb::Seed { orders, items, users, price, seed } = *seed;
     let seeded = pb::OrdersSeeded { orders, items, users, price, seed, ended, replaced, partition, partitions, first };
     cx.emit_for(KEY, pb::Event { event: Some(Event::Seeded(seeded)) });
     cx.reply(pb::Reply::default());
+    Ok(())
+}
+
+/// Checks the numbers of items and users of a seed, and its price.
+fn check(seed: &pb::Seed) -> Result<(), Refusal> {
+    for (path, count) in [("items", seed.items), ("users", seed.users)] {
+        if count == 0 {
+            return Err(Refusal::rule(path, "expected at least one"));
+        }
+    }
+
+    if seed.price < 0 {
+        return Err(Refusal::rule("price", "the number is negative"));
+    }
+    // Each order has two lines.
+    if seed.price.checked_mul(2).is_none() {
+        return Err(Refusal::rule("price", "the number is too large"));
+    }
     Ok(())
 }
 
@@ -104,6 +116,7 @@ fn end_attempt(order: &pb::Order, cx: &mut Decide<'_, Order>) -> pb::EndedAttemp
     work::cancel_timer(order, cx);
     work::refuse_to(&order.checkouts, &refusals::checkout_cancelled(order.attempt), cx);
     work::refuse_to(&order.cancels, &refusals::unknown_order(&order.id), cx);
+
     let stock = order.holds.iter().filter(|hold| hold.participant() == Participant::Stock);
     pb::EndedAttempt {
         attempt: Some(work::attempt(order)),
@@ -140,6 +153,7 @@ pub(crate) fn seeded(partition: &pb::Partition, key: &str, stored: Option<&pb::S
         // Numbers are unique: a stored alias belongs to an order that was placed.
         return if stored.is_none() { alias(partition, number) } else { None };
     }
+
     let index = ids::decimal(key)?;
     let range = newest(partition, index)?;
     if let Some(pb::State { state: Some(State::Order(order)) }) = stored
@@ -147,6 +161,7 @@ pub(crate) fn seeded(partition: &pb::Partition, key: &str, stored: Option<&pb::S
     {
         return None;
     }
+
     let order = is_here(range, key).then(|| order(range, index, key)).flatten()?;
     Some(pb::State { state: Some(State::Order(order)) })
 }
@@ -169,16 +184,13 @@ fn alias(partition: &pb::Partition, number: u64) -> Option<pb::State> {
         Some((range, index))
     });
     let (range, index) = found?;
+
     let key = index.to_string();
     let is_last = is_here(range, &key) && newest(partition, index).is_some_and(|newest| newest.offset == range.offset);
     is_last.then_some(pb::State { state: Some(State::Alias(key)) })
 }
 
 fn order(range: &pb::Range, index: u64, key: &str) -> Option<pb::Order> {
-    let line = |draw| {
-        let item = random(range, index, draw).checked_rem(range.items)?.to_string();
-        Some(Line { item, quantity: 1, price: Some(range.price), quoted: false })
-    };
     Some(pb::Order {
         id: key.to_owned(),
         incarnation: range.offset,
@@ -186,10 +198,16 @@ fn order(range: &pb::Range, index: u64, key: &str) -> Option<pb::Order> {
         customer: random(range, index, 0).checked_rem(range.users)?.to_string(),
         gross: range.price.saturating_mul(2),
         order_date: range.time,
-        lines: vec![line(1)?, line(2)?],
+        lines: vec![draw_line(range, index, 1)?, draw_line(range, index, 2)?],
         needs_delivery: true,
         ..pb::Order::default()
     })
+}
+
+/// A line of the seeded order with this index, for a random item.
+fn draw_line(range: &pb::Range, index: u64, draw: u64) -> Option<Line> {
+    let item = random(range, index, draw).checked_rem(range.items)?.to_string();
+    Some(Line { item, quantity: 1, price: Some(range.price), quoted: false })
 }
 
 /// A random number that depends only on the arguments, so that all replicas compute the same orders.

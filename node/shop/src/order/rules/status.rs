@@ -8,12 +8,21 @@ use pb::{HoldStatus, Participant, Status};
 pub struct StatusNames {
     /// In Corduroy's own routes, such as `/orders/detail`, `/sagas` and `/accounts`, and in errors.
     pub own: &'static str,
-    /// In `/orders/find` and `/orders/checkout`: whether the order is paid, and the name.
-    pub s1: (bool, &'static str),
+    /// In `/orders/find` and `/orders/checkout`.
+    pub s1: S1Status,
     /// In the lists and summaries of `/orders`, and in the index of orders by status.
     pub s2: &'static str,
     /// In `/order`.
     pub s3: &'static str,
+}
+
+/// The status of an order in the reference system S1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct S1Status {
+    /// Whether the order is paid.
+    pub paid: bool,
+    /// `pending` or `completed`.
+    pub name: &'static str,
 }
 
 impl StatusNames {
@@ -32,7 +41,7 @@ impl StatusNames {
     /// The names for a status, without the two that depend on more of the order.
     #[rustfmt::skip]
     pub fn of_status(status: Status) -> Self {
-        let (own, s1, s2, s3) = match status {
+        let (own, (paid, name), s2, s3) = match status {
             Status::Open      => ("open",      (false, "pending"),   "New",       "PENDING"),
             Status::Reserving => ("reserving", (false, "pending"),   "Pending",   "PENDING"),
             Status::Releasing => ("releasing", (false, "pending"),   "Pending",   "PENDING"),
@@ -40,7 +49,7 @@ impl StatusNames {
             Status::Delivered => ("delivered", (true,  "completed"), "Fulfilled", "COMPLETE"),
             Status::Cancelled => ("cancelled", (false, "completed"), "Cancelled", "CANCELLED"),
         };
-        StatusNames { own, s1, s2, s3 }
+        StatusNames { own, s1: S1Status { paid, name }, s2, s3 }
     }
 }
 
@@ -62,9 +71,8 @@ pub fn hold_status(order: &pb::Order, participant: Participant) -> HoldStatus {
 
 /// The participant whose answer the running checkout attempt waits for. `None`: no attempt is running.
 pub fn step(order: &pb::Order) -> Option<Participant> {
-    let of = |status| move |hold: &&pb::Hold| hold.status() == status;
     let open = match order.status() {
-        Status::Reserving => order.holds.iter().find(of(HoldStatus::Asked)),
+        Status::Reserving => order.holds.iter().find(|hold| hold.status() == HoldStatus::Asked),
         // Holds are released in reverse order.
         Status::Releasing => {
             order.holds.iter().rev().find(|hold| matches!(hold.status(), HoldStatus::Held | HoldStatus::Asked))

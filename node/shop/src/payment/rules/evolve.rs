@@ -24,6 +24,7 @@ pub(crate) fn evolve(state: &mut Option<pb::Account>, event: &Event, at: At) {
     if let Event::Opened(_) = event {
         state.get_or_insert_default();
     }
+
     // Without an account, no tombstone is kept. A delayed hold is refused because the account is missing.
     let Some(account) = state else { return };
     account.holds.retain(|hold| !hold.voided || at.time.0.saturating_sub(hold.at) <= TOMBSTONE);

@@ -15,7 +15,9 @@ mod evolve;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 
-use corduroy::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, Unreadable, contract};
+use corduroy::service::{
+    At, Contract as _, Decide, Head, Input, Recipients, Refusal, Service, Sources, Unreadable, contract,
+};
 use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     payment::{self as pb, command::Command, event::Event},
@@ -35,7 +37,7 @@ impl Service for Payment {
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         let user = input.key;
-        // A seed goes to every partition, and its key is no user.
+        // The account is read only when needed: a seed goes to every partition, and its key is not a user.
         let account = || head.get(user);
         match &input.command.command {
             Some(Command::Open(_)) => {
@@ -106,39 +108,43 @@ impl Service for Payment {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.oneof::<order::OrderContract, _>(
-            |event| event.event,
-            |event, _, to| {
-                let mut send = |customer: String, command| to.send(customer, pb::Command { command: Some(command) });
-                match event {
-                    // An order without lines costs nothing.
-                    OrderEvent::CheckoutStarted(started) if !started.lines.is_empty() => {
-                        let (customer, id) = hold_of(started.attempt)?;
-                        send(customer, Command::Hold(pb::HoldRequest { id: Some(id), amount: started.total }));
-                    }
-                    OrderEvent::Confirmed(confirmed) if confirmed.payment => {
-                        let (customer, id) = hold_of(confirmed.attempt)?;
-                        send(customer, Command::Post(id));
-                        to.can_wait();
-                    }
-                    OrderEvent::PaymentReleaseRequested(release) => {
-                        let (customer, id) = hold_of(release.attempt)?;
-                        send(customer, Command::Void(id));
-                    }
-                    OrderEvent::Seeded(seeded) => {
-                        for ended in seeded.ended {
-                            let (customer, id) = hold_of(ended.attempt)?;
-                            send(customer, Command::Void(id));
-                        }
-                    }
-                    _ => {}
-                }
-                Ok(())
-            },
-        );
+        on.oneof::<order::OrderContract, _>(|event| event.event, |event, _, to| route(event, to));
     }
 }
 
+/// Turns an event of an order into commands for the account of its customer.
+fn route(event: OrderEvent, to: &mut Recipients<'_, Payment>) -> Result<(), Unreadable> {
+    match event {
+        // An order without lines costs nothing.
+        OrderEvent::CheckoutStarted(started) if !started.lines.is_empty() => {
+            let (customer, id) = hold_of(started.attempt)?;
+            send(to, customer, Command::Hold(pb::HoldRequest { id: Some(id), amount: started.total }));
+        }
+        OrderEvent::Confirmed(confirmed) if confirmed.payment => {
+            let (customer, id) = hold_of(confirmed.attempt)?;
+            send(to, customer, Command::Post(id));
+            to.can_wait();
+        }
+        OrderEvent::PaymentReleaseRequested(release) => {
+            let (customer, id) = hold_of(release.attempt)?;
+            send(to, customer, Command::Void(id));
+        }
+        OrderEvent::Seeded(seeded) => {
+            for ended in seeded.ended {
+                let (customer, id) = hold_of(ended.attempt)?;
+                send(to, customer, Command::Void(id));
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn send(to: &mut Recipients<'_, Payment>, customer: String, command: Command) {
+    to.send(customer, pb::Command { command: Some(command) });
+}
+
+/// The customer of a checkout attempt, and the id of its hold.
 fn hold_of(attempt: Option<order::Attempt>) -> Result<(String, pb::HoldId), Unreadable> {
     let attempt = attempt.ok_or_else(|| Unreadable("the order event has no attempt".into()))?;
     let id = pb::HoldId { order: attempt.order, incarnation: attempt.incarnation, attempt: attempt.attempt };
@@ -151,6 +157,7 @@ fn add_funds(user: &str, account: &pb::Account, amount: i64, cx: &mut Decide<'_,
     if account.deposited.checked_add(amount).is_none() {
         return Err(Refusal::rule("amount", "the number is too large"));
     }
+
     if amount > 0 {
         let available = account.available.saturating_add(amount);
         emit(cx, user, Event::FundsAdded(pb::Funds { user: user.into(), amount, available }));
@@ -165,6 +172,7 @@ fn pay(user: &str, account: &pb::Account, amount: i64, cx: &mut Decide<'_, Payme
         let refusal = Refusal::new("out-of-credit", detail);
         return Err(refusal.text("userId", user).number("requested", amount).number("available", account.available));
     }
+
     if amount > 0 {
         let available = account.available.saturating_sub(amount);
         emit(cx, user, Event::PaidDirect(pb::Funds { user: user.into(), amount, available }));
@@ -179,12 +187,8 @@ fn hold(user: &str, account: Option<&pb::Account>, request: &pb::HoldRequest, cx
     if amount < 0 {
         return cx.fault(format!("the amount of the hold is negative: {amount}"));
     }
-    let refused = |available, reason: &str| {
-        let user = user.into();
-        let hold = Some(id.clone());
-        let reason = reason.into();
-        Event::Refused(pb::PaymentHoldRefused { user, hold, amount, available, reason })
-    };
+
+    let refused = |available, reason: &str| Event::Refused(refused_hold(user, id, amount, available, reason));
     let event = match account {
         None => refused(0, "account-missing"),
         Some(account) if evolve::is_voided(account, id) => refused(account.available, "voided"),
@@ -196,6 +200,10 @@ fn hold(user: &str, account: Option<&pb::Account>, request: &pb::HoldRequest, cx
         }
     };
     emit(cx, user, event);
+}
+
+fn refused_hold(user: &str, id: &pb::HoldId, amount: i64, available: i64, reason: &str) -> pb::PaymentHoldRefused {
+    pb::PaymentHoldRefused { user: user.into(), hold: Some(id.clone()), amount, available, reason: reason.into() }
 }
 
 fn settled(user: &str, id: &pb::HoldId, amount: i64) -> pb::PaymentSettled {

@@ -50,37 +50,44 @@ fn hold_after(before: Option<pb::Hold>, event: &Event) -> Option<pb::Hold> {
 }
 
 fn item_after(mut item: pb::Item, key: &str, event: &Event) -> pb::Item {
-    let line_of = |lines: &[pb::Line], seed| {
-        let line = lines.iter().find(|line| line.item == key && line.seed == seed);
-        line.map_or(0, |line| line.quantity)
-    };
-    let (free, held, sold, added) = match event {
-        Event::Added(moved) => (moved.amount, 0, 0, moved.amount),
-        Event::Subtracted(moved) => (moved.amount.saturating_neg(), 0, 0, moved.amount.saturating_neg()),
-        Event::Held(event) => {
-            let quantity = line_of(&event.lines, item.seed);
-            (quantity.saturating_neg(), quantity, 0, 0)
+    match event {
+        Event::Added(moved) => {
+            item.free = item.free.saturating_add(moved.amount);
+            item.added = item.added.saturating_add(moved.amount);
         }
-        Event::Posted(event) => {
-            let quantity = line_of(&event.lines, item.seed);
-            (0, quantity.saturating_neg(), quantity, 0)
+        Event::Subtracted(moved) => {
+            item.free = item.free.saturating_sub(moved.amount);
+            item.added = item.added.saturating_sub(moved.amount);
         }
-        Event::Voided(event) => {
-            let quantity = line_of(&event.lines, item.seed);
-            (quantity, quantity.saturating_neg(), 0, 0)
+        Event::Held(held) => {
+            let quantity = find_quantity(&held.lines, key, item.seed);
+            item.free = item.free.saturating_sub(quantity);
+            item.held = item.held.saturating_add(quantity);
         }
-        Event::Created(_) | Event::Seeded(_) | Event::Refused(_) | Event::Forgotten(_) => return item,
-    };
-    item.free = item.free.saturating_add(free);
-    item.held = item.held.saturating_add(held);
-    item.sold = item.sold.saturating_add(sold);
-    item.added = item.added.saturating_add(added);
+        Event::Posted(posted) => {
+            let quantity = find_quantity(&posted.lines, key, item.seed);
+            item.held = item.held.saturating_sub(quantity);
+            item.sold = item.sold.saturating_add(quantity);
+        }
+        Event::Voided(voided) => {
+            let quantity = find_quantity(&voided.lines, key, item.seed);
+            item.held = item.held.saturating_sub(quantity);
+            item.free = item.free.saturating_add(quantity);
+        }
+        Event::Created(_) | Event::Seeded(_) | Event::Refused(_) | Event::Forgotten(_) => {}
+    }
     item
+}
+
+/// The quantity of an item in the lines of a hold. 0 if the item has no line, or was seeded again since the hold.
+fn find_quantity(lines: &[pb::Line], item: &str, seed: u64) -> i64 {
+    let line = lines.iter().find(|line| line.item == item && line.seed == seed);
+    line.map_or(0, |line| line.quantity)
 }
 
 /// Adds a seed and drops those it covers completely. So each range is shorter than the one before it.
 pub(crate) fn add_seed(partition: &mut pb::Partition, seeded: &pb::ItemsSeeded, at: At) {
-    let (items, stock, price) = (seeded.items, seeded.stock, seeded.price);
+    let pb::ItemsSeeded { items, stock, price } = *seeded;
     partition.seeds.retain(|range| range.items > items);
     if items > 0 {
         partition.seeds.push(pb::Range { offset: at.offset, items, stock, price });
@@ -98,7 +105,8 @@ pub(crate) fn seeded(partition: &pb::Partition, key: &str, stored: Option<&pb::S
     {
         return None;
     }
-    let (price, stock) = (range.price, range.stock);
+
+    let pb::Range { price, stock, .. } = *range;
     let item = pb::Item { price, free: stock, added: stock, seed, ..pb::Item::default() };
     Some(pb::State { state: Some(Item(item)) })
 }

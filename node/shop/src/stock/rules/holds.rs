@@ -27,6 +27,7 @@ pub(crate) fn hold(head: &Head<'_, Stock>, request: &pb::HoldRequest, cx: &mut D
     let Some(id) = &request.id else { return cx.fault("the hold has no id") };
     let key = key_of(id);
     let partition = cx.place().partition;
+
     let decided = match hold_at(head, &key) {
         Some(hold) if hold.voided => Err(refusal(&ItemDemand::default(), None, "voided")),
         Some(_) => return,
@@ -35,6 +36,7 @@ pub(crate) fn hold(head: &Head<'_, Stock>, request: &pb::HoldRequest, cx: &mut D
             None => return cx.fault("the quantity of a line is not positive, or the total quantity is too large"),
         },
     };
+
     match decided {
         Ok(lines) => emit(cx, &key, Event::Held(pb::StockHeld { hold: Some(id.clone()), lines, partition })),
         Err(refusal) => {
@@ -77,8 +79,8 @@ fn forget_later(head: &Head<'_, Stock>, key: &str, id: &pb::HoldId, cx: &mut Dec
 
 /// The end of a hold, without the lines of items that were seeded since: the seed has reset their held quantity.
 fn settled(head: &Head<'_, Stock>, id: &pb::HoldId, hold: pb::Hold, cx: &Decide<'_, Stock>) -> pb::StockSettled {
-    let moves = |line: &pb::Line| item_of(head, &line.item).is_some_and(|item| item.seed == line.seed);
-    let lines = hold.lines.into_iter().filter(moves).collect();
+    let is_current = |line: &pb::Line| item_of(head, &line.item).is_some_and(|item| item.seed == line.seed);
+    let lines = hold.lines.into_iter().filter(is_current).collect();
     pb::StockSettled { hold: Some(id.clone()), lines, partition: cx.place().partition }
 }
 
@@ -121,6 +123,7 @@ impl ItemDemand<'_> {
         if self.quantity > item.free {
             return Err(refusal(self, Some(&item), "out-of-stock"));
         }
+
         let price = self.prices.first().copied();
         Ok(pb::Line { item: self.item.into(), quantity: self.quantity, price, seed: item.seed })
     }

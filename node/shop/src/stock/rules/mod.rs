@@ -18,7 +18,9 @@ mod holds;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 
-use corduroy::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, Unreadable, contract};
+use corduroy::service::{
+    At, Contract as _, Decide, Head, Input, Recipients, Refusal, Service, Sources, Unreadable, contract,
+};
 use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
     stock::{self as pb, command::Command, event::Event, state},
@@ -49,7 +51,7 @@ impl Service for Stock {
             Some(Command::Seed(seed)) => {
                 not_negative("stock", seed.stock)?;
                 not_negative("price", seed.price)?;
-                let (items, stock, price) = (seed.items, seed.stock, seed.price);
+                let pb::Seed { items, stock, price } = *seed;
                 emit(cx, SEED, Event::Seeded(pb::ItemsSeeded { items, stock, price }));
                 cx.reply(pb::Reply::default());
             }
@@ -105,42 +107,43 @@ impl Service for Stock {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.oneof::<order::OrderContract, _>(
-            |event| event.event,
-            |event, _, to| {
-                // The key is the order. So a dead letter blocks later commands of the same order, but not those of its items.
-                let mut send = |partition, id: &pb::HoldId, command| {
-                    to.to_partition(partition, &id.order, pb::Command { command: Some(command) });
-                };
-                match event {
-                    OrderEvent::StockRequested(requested) => {
-                        let id = hold_of(requested.attempt)?;
-                        for part in requested.parts {
-                            let lines = part.lines.into_iter().map(line_of).collect();
-                            send(part.partition, &id, Command::Hold(pb::HoldRequest { id: Some(id.clone()), lines }));
-                        }
-                    }
-                    OrderEvent::Confirmed(confirmed) => {
-                        let id = hold_of(confirmed.attempt)?;
-                        confirmed.stock_partitions.iter().for_each(|at| send(*at, &id, Command::Post(id.clone())));
-                        to.can_wait();
-                    }
-                    OrderEvent::StockReleaseRequested(release) => {
-                        let id = hold_of(release.attempt)?;
-                        release.stock_partitions.iter().for_each(|at| send(*at, &id, Command::Void(id.clone())));
-                    }
-                    OrderEvent::Seeded(seeded) => {
-                        for ended in seeded.ended {
-                            let id = hold_of(ended.attempt)?;
-                            ended.stock_partitions.iter().for_each(|at| send(*at, &id, Command::Void(id.clone())));
-                        }
-                    }
-                    _ => {}
-                }
-                Ok(())
-            },
-        );
+        on.oneof::<order::OrderContract, _>(|event| event.event, |event, _, to| route(event, to));
     }
+}
+
+/// Turns an event of an order into commands for the partitions that have its items.
+fn route(event: OrderEvent, to: &mut Recipients<'_, Stock>) -> Result<(), Unreadable> {
+    match event {
+        OrderEvent::StockRequested(requested) => {
+            let id = hold_of(requested.attempt)?;
+            for part in requested.parts {
+                let lines = part.lines.into_iter().map(line_of).collect();
+                send(to, part.partition, &id, Command::Hold(pb::HoldRequest { id: Some(id.clone()), lines }));
+            }
+        }
+        OrderEvent::Confirmed(confirmed) => {
+            let id = hold_of(confirmed.attempt)?;
+            confirmed.stock_partitions.iter().for_each(|at| send(to, *at, &id, Command::Post(id.clone())));
+            to.can_wait();
+        }
+        OrderEvent::StockReleaseRequested(release) => {
+            let id = hold_of(release.attempt)?;
+            release.stock_partitions.iter().for_each(|at| send(to, *at, &id, Command::Void(id.clone())));
+        }
+        OrderEvent::Seeded(seeded) => {
+            for ended in seeded.ended {
+                let id = hold_of(ended.attempt)?;
+                ended.stock_partitions.iter().for_each(|at| send(to, *at, &id, Command::Void(id.clone())));
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn send(to: &mut Recipients<'_, Stock>, partition: u32, id: &pb::HoldId, command: Command) {
+    // The key is the order. So a dead letter blocks later commands of the same order, but not those of its items.
+    to.to_partition(partition, &id.order, pb::Command { command: Some(command) });
 }
 
 fn hold_of(attempt: Option<order::Attempt>) -> Result<pb::HoldId, Unreadable> {
@@ -159,6 +162,7 @@ fn create(item: &str, head: &Head<'_, Stock>, price: i64, cx: &mut Decide<'_, St
     if item.contains('/') {
         return Err(Refusal::rule("id", "an item id cannot have a slash"));
     }
+
     if item_of(head, item).is_none() {
         emit(cx, item, Event::Created(pb::ItemCreated { item: item.into(), price }));
     }
@@ -171,6 +175,7 @@ fn add(item: &str, state: &pb::Item, amount: i64, cx: &mut Decide<'_, Stock>) ->
     if state.added.checked_add(amount).is_none() {
         return Err(Refusal::rule("amount", "the number is too large"));
     }
+
     if amount > 0 {
         let free = state.free.saturating_add(amount);
         emit(cx, item, Event::Added(pb::Moved { item: item.into(), amount, free }));
@@ -185,6 +190,7 @@ fn subtract(item: &str, state: &pb::Item, amount: i64, cx: &mut Decide<'_, Stock
         let refusal = Refusal::new("out-of-stock", detail);
         return Err(refusal.text("itemId", item).number("requested", amount).number("available", state.free));
     }
+
     if amount > 0 {
         let free = state.free.saturating_sub(amount);
         emit(cx, item, Event::Subtracted(pb::Moved { item: item.into(), amount, free }));

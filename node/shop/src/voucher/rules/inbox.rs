@@ -31,10 +31,12 @@ impl fmt::Display for InvalidField {
 pub fn facts(message: &pb::Receive) -> Result<pb::Facts, InvalidField> {
     let invalid = |path, reason: &str| InvalidField { path, reason: reason.into() };
     let missing = |path| move || invalid(path, "the field is missing");
+
     let event = message.event.as_deref().ok_or_else(missing("payload.event"))?;
     if !EVENTS.contains(&event) {
         return Err(invalid("payload.event", &format!("unknown event {event:?}: expected {}", EVENTS.join(" or "))));
     }
+
     let order = message.order.clone().ok_or_else(missing("payload.order.id"))?;
     let net = message.net.ok_or_else(missing("payload.order.netTotal"))?;
     if net < 0 {
@@ -42,8 +44,10 @@ pub fn facts(message: &pb::Receive) -> Result<pb::Facts, InvalidField> {
     }
     let vat_bp = message.vat_bp.ok_or_else(missing("payload.order.vatRate"))?;
     let gross = gross(net, vat_bp).ok_or_else(|| invalid("payload.order.netTotal", "the number is too large"))?;
+
     let order_date = message.order_date.ok_or_else(missing("payload.order.orderDate"))?;
     let delivered = message.delivered.ok_or_else(missing("payload.order.deliverySent"))?;
+
     Ok(pb::Facts { order, net, vat_bp, gross, order_date, delivered, ..pb::Facts::default() })
 }
 

@@ -135,6 +135,7 @@ impl Service for Voucher {
                     return Ok(());
                 };
                 let facts = strategy::facts(&delivered)?;
+
                 for &strategy in &strategies {
                     let consider = pb::Consider { facts: Some(facts.clone()), strategy: strategy.into() };
                     to.send(key(&facts.order, strategy), pb::Command { command: Some(Command::Consider(consider)) });
@@ -161,25 +162,10 @@ impl Voucher {
         if head.get(input.key).is_some() {
             return;
         }
+
         match (strategy.decide)(facts) {
             Verdict::None => {}
-            Verdict::Voucher(kind, value) => {
-                let code = code::draw(cx, |code| head.get(&alias(code)).is_none());
-                let valid_for = self.settings.voucher_valid_for.map(|span| u64::try_from(span.as_micros()));
-                let expires_at = valid_for.map_or(0, |span| cx.now().0.saturating_add(span.unwrap_or(u64::MAX)));
-                let issued = pb::VoucherIssued {
-                    order: facts.order.clone(),
-                    incarnation: facts.incarnation,
-                    strategy: name.to_owned(),
-                    code_key: alias(&code),
-                    code,
-                    kind: kind.into(),
-                    value,
-                    customer: facts.customer.clone(),
-                    expires_at,
-                };
-                cx.emit(pb::Event { event: Some(Event::Issued(issued)) });
-            }
+            Verdict::Voucher(kind, value) => self.issue(head, facts, name, kind, value, cx),
             Verdict::Later => {
                 let pauses = &self.settings.voucher_retry;
                 let pause = usize::try_from(input.tries).ok().and_then(|tries| pauses.get(tries));
@@ -192,6 +178,34 @@ impl Voucher {
                 }
             }
         }
+    }
+
+    /// Issues a voucher with a new code for an order.
+    fn issue(
+        &self,
+        head: &Head<'_, Self>,
+        facts: &pb::Facts,
+        strategy: &str,
+        kind: pb::Kind,
+        value: i64,
+        cx: &mut Decide<'_, Self>,
+    ) {
+        let code = code::draw(cx, |code| head.get(&alias(code)).is_none());
+        let valid_for = self.settings.voucher_valid_for.map(|span| u64::try_from(span.as_micros()));
+        let expires_at = valid_for.map_or(0, |span| cx.now().0.saturating_add(span.unwrap_or(u64::MAX)));
+
+        let issued = pb::VoucherIssued {
+            order: facts.order.clone(),
+            incarnation: facts.incarnation,
+            strategy: strategy.to_owned(),
+            code_key: alias(&code),
+            code,
+            kind: kind.into(),
+            value,
+            customer: facts.customer.clone(),
+            expires_at,
+        };
+        cx.emit(pb::Event { event: Some(Event::Issued(issued)) });
     }
 }
 

@@ -24,6 +24,7 @@ pub(crate) fn redeem(
         Some(State::Voucher(_)) | None => return Err(unknown()),
     };
     let voucher = find(head, &key).ok_or_else(unknown)?;
+
     let refuse = |name: &str, why: &str| Refusal::new(name, format!("voucher {code} {why}")).text("code", code);
     if voucher.redeemed_at != 0 {
         return Err(refuse("voucher-redeemed", "is already redeemed"));
@@ -35,6 +36,7 @@ pub(crate) fn redeem(
     if is_expired(&voucher, cx.now()) {
         return Err(refuse("voucher-expired", "has expired"));
     }
+
     let by = if request.customer.is_empty() { voucher.customer.clone() } else { request.customer.clone() };
     let order = request.order.clone();
     let customer = voucher.customer;

@@ -232,7 +232,10 @@ fn open_and_value_orders_are_cancelled_but_not_paid_items() {
     shop.ask("v", Command::Place(value(100)));
     let due = due_key(shop.order("v").order_date, "v");
     assert_eq!(kinds(&shop.ask("v", cancel())), ["Cancelled"]);
-    assert_eq!((shop.alias(&due), StatusNames::of(&shop.order("v")).s1), (None, (false, "completed")));
+    assert_eq!(
+        (shop.alias(&due), StatusNames::of(&shop.order("v")).s1),
+        (None, S1Status { paid: false, name: "completed" })
+    );
     let (mut shop, _) = Shop::new(Settings::default()).checking_out();
     shop.held();
     assert_eq!(name(&shop.ask("a", cancel())), "order-closed");

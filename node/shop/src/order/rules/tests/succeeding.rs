@@ -25,7 +25,7 @@ fn checkout_holds_money_then_stock_then_confirms_the_order() {
     assert!(!reply.already_paid);
     let order = reply.order.expect("the order exists");
     let names = StatusNames::of(&order);
-    assert_eq!((names.s1, names.s2, names.s3), ((true, "completed"), "Placed", "COMPLETE"));
+    assert_eq!((names.s1, names.s2, names.s3), (S1Status { paid: true, name: "completed" }, "Placed", "COMPLETE"));
     assert_eq!(shop.rules.timers(), 0);
     assert!(shop.payment(HoldStatus::Held).events().is_empty(), "a repeated answer has no effect");
     let again = shop.ask("a", checkout());
