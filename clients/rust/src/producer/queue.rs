@@ -231,6 +231,8 @@ impl PartitionQueue {
 
         self.waiting_bytes -= bytes;
         self.push_request(records, jobs, deadline);
+        // A flush behind an oversized job did not fit into its request, and must not become an empty one.
+        self.settle_flushes();
         Some(())
     }
 

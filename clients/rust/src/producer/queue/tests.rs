@@ -357,3 +357,20 @@ fn flush_waits_for_all_earlier_records() {
     sim.settle();
     assert!(behind.try_recv().is_ok());
 }
+
+#[test]
+fn flush_after_an_oversized_job_is_no_request() {
+    // Too many records, too many bytes, and both.
+    for (count, size) in [(4, 4), (1, 2 << 20), (4, 2 << 20)] {
+        let mut sim = Simulation::new(true, true);
+        let (reply, mut flushed) = oneshot::channel();
+        sim.push_of(count, size);
+        sim.queue.push(Job { records: Vec::new(), size: 0, deadline: sim.now(), reply: Reply::Flush(reply) });
+
+        sim.send();
+        assert_eq!(sim.wire.len(), 1, "a node refuses an append without records");
+
+        sim.settle();
+        assert!(flushed.try_recv().is_ok());
+    }
+}
