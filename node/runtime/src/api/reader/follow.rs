@@ -2,7 +2,7 @@
 use super::position::Position;
 use corduroy_log::{Consistency, Log, LogError, Record, Timestamp};
 use futures::{
-    StreamExt as _, TryStreamExt as _, future,
+    StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
 use std::time::Duration;
@@ -50,17 +50,18 @@ pub fn follow(
             None => follow_partition(log, topic, *partition, from.next(*partition), on_trim)?,
         });
     }
-    Ok(stream::select_all(streams).scan(false, end_after_error).boxed())
+    Ok(until_error(stream::select_all(streams).boxed()))
 }
 
-/// Passes on the items of a stream up to and including its first error.
-fn end_after_error(
-    has_failed: &mut bool,
-    next: Result<PartitionRecord, LogError>,
-) -> future::Ready<Option<Result<PartitionRecord, LogError>>> {
-    let next = (!*has_failed).then_some(next);
-    *has_failed |= next.as_ref().is_some_and(Result::is_err);
-    future::ready(next)
+/// Passes on the items of a stream up to and including its first error, and then ends at once.
+fn until_error(records: RecordStream) -> RecordStream {
+    let items = stream::unfold(Some(records), async |records| {
+        let mut records = records?;
+        let item = records.next().await?;
+        let rest = item.is_ok().then_some(records);
+        Some((item, rest))
+    });
+    items.fuse().boxed()
 }
 
 /// Follows a partition from a time on, once the partition is available.
@@ -99,4 +100,19 @@ pub fn follow_partition(
 
     let with_partition = move |record: Record| Ok::<_, LogError>(PartitionRecord { partition, record });
     Ok(pages.map_ok(move |page| stream::iter(page.into_iter().map(with_partition))).try_flatten().boxed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt as _;
+
+    #[test]
+    fn stream_ends_at_an_error_although_other_partitions_are_idle() {
+        let failed = stream::iter([Err(LogError::Stopped("halted".into()))]).boxed();
+        let mut records = until_error(stream::select_all([failed, stream::pending().boxed()]).boxed());
+
+        assert!(matches!(records.next().now_or_never(), Some(Some(Err(LogError::Stopped(_))))));
+        assert!(matches!(records.next().now_or_never(), Some(None)), "the stream still waits");
+    }
 }
