@@ -162,6 +162,7 @@ impl<S: Service> Rules<S> {
         let input = pb::Input {
             key: timer.key.clone(),
             command: timer.command.clone(),
+            source: timer.source.clone(),
             tries: timer.tries,
             ..pb::Input::default()
         };
@@ -400,5 +401,46 @@ impl<S: Service> fmt::Debug for Then<S> {
             .field("deferred", &self.deferred)
             .field("fault", &self.fault)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::{Aggregate, Decide, Sources, contract};
+
+    struct Bell;
+    contract!(Bell { name: "bell", command: u32, event: u32, state: u32 });
+
+    /// Retries at an even microsecond, as tests begin at one. Then its event says whether the command came from an event.
+    struct Door;
+    contract!(Door { name: "door", command: u32, event: bool, state: bool });
+
+    impl Aggregate for Door {
+        fn decide(&self, _: &bool, _: u32, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+            match cx.now().0 % 2 {
+                0 => cx.retry(Duration::from_micros(1)),
+                _ => cx.emit(matches!(cx.origin(), Origin::Event(_))),
+            }
+            Ok(())
+        }
+
+        fn evolve(state: &mut bool, is_from_event: &bool) {
+            *state = *is_from_event;
+        }
+
+        fn sources(&self, on: &mut Sources<Self>) {
+            on.events::<Bell>(|event, to| to.send(event.key, event.data));
+        }
+    }
+
+    #[test]
+    fn retried_event_keeps_its_origin_as_in_a_cluster() {
+        let mut rules = Rules::new(Door);
+        rules.receive::<Bell>("front", &1);
+        assert_eq!(rules.state("front"), None, "the first attempt asks for a retry");
+
+        rules.wait(Duration::from_secs(1));
+        assert_eq!(rules.state("front"), Some(true));
     }
 }
