@@ -163,6 +163,10 @@ impl Appender {
         TimeLimit { began, timeout }: TimeLimit,
         attempt: impl Fn(NodeId) -> F,
     ) -> Result<T, LogError> {
+        if let Some(reason) = self.host.wal.halter().reason() {
+            return Err(LogError::Stopped(format!("the log has halted: {reason}")));
+        }
+
         let attempt_timeout = timeout / ATTEMPTS;
         let pool = self.pool(partition.id);
         let mut search = LeaderSearch::new(None);

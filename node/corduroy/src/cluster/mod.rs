@@ -295,8 +295,7 @@ impl Cluster {
 
     /// The flags with which a node without services joins this cluster, and listens on these ports.
     pub fn join_flags(&self, ports: Ports) -> Vec<String> {
-        let others = self.nodes.iter().map(|node| node.ports.peer).filter(|peer| *peer != ports.peer);
-        let contacts = Vec::from_iter(others.map(address)).join(",");
+        let contacts = Vec::from_iter(self.nodes.iter().map(|node| address(node.ports.peer))).join(",");
 
         let mut flags = vec![format!("--join={contacts}"), format!("--address={}", address(ports.peer))];
         flags.extend(ports.listen_flags());
