@@ -1,5 +1,5 @@
-//! Access grants: the tokens of clients, and the rules of their holders. They are part of the cluster map, so every
-//! node knows them.
+//! Access grants: the tokens of clients, and the rules of their holders. They are part of the cluster map (the metadata that is
+//! replicated to every node).
 use corduroy_proto::{
     Timestamp,
     v1::{AccessGranted, AccessRenewed, ReplacedToken, RestoredHolder},
@@ -18,10 +18,11 @@ pub struct AccessGrant {
     pub rules: Vec<String>,
     /// Log time at which the grant expires. `None`: never.
     pub expires: Option<Timestamp>,
-    /// When the grant was created. This distinguishes the grant from an earlier one with the same name. If a restore has revoked a
-    /// grant, the next grant with its name inherits this time, because it is for the same holder.
+    /// When the grant was created. This distinguishes the grant from an earlier one with the same name. A restore from a backup
+    /// revokes all grants. If it has revoked this one, the next grant with its name inherits this time, because it is for the same
+    /// holder.
     pub created: Timestamp,
-    /// The hashes of the tokens from before renewals, and when each expires.
+    /// The hashes of earlier tokens that a renewal has replaced, each with the time until which it stays valid.
     pub replaced: BTreeMap<[u8; 32], Timestamp>,
 }
 
@@ -48,7 +49,7 @@ fn parse_replaced(token: &ReplacedToken) -> Option<([u8; 32], Timestamp)> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AccessGrants {
     by_name: BTreeMap<String, AccessGrant>,
-    /// The name of each grant by its token, because every request is looked up.
+    /// The name of each grant by the hash of its token. Every request needs this lookup.
     names: BTreeMap<[u8; 32], String>,
     /// The [`AccessGrant::created`] of each name that a restore has revoked, until it is granted again.
     restored: BTreeMap<String, Timestamp>,

@@ -2,8 +2,8 @@
 use crate::id::NodeId;
 use corduroy_proto::v1::NodeRegistered;
 
-/// A node and its addresses (host:port). The log itself uses only `peer`. The others are stored in the cluster map, so
-/// that clients can get them from any node.
+/// A node and its addresses (host:port). The log itself uses only `peer`. The others are stored in the cluster's replicated
+/// metadata, so that clients can get them from any node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeAddress {
     /// Id of the node.
@@ -24,7 +24,7 @@ impl NodeAddress {
         NodeAddress { id, peer: peer.into(), grpc: String::new(), http: String::new(), admin: String::new() }
     }
 
-    /// A registration without incarnation and services.
+    /// The record that registers this node with the cluster, with only the id and the addresses filled in.
     pub(crate) fn to_wire(&self) -> NodeRegistered {
         let NodeAddress { id, peer, grpc, http, admin } = self.clone();
         NodeRegistered { id, peer, grpc, http, admin, ..NodeRegistered::default() }

@@ -22,7 +22,7 @@ pub struct JoinedNode {
     pub id: NodeId,
     /// Random id of its data directory.
     pub incarnation: [u8; 16],
-    /// All nodes when it joined, including this one. Empty if it is a first node of the cluster.
+    /// All nodes when it joined, including this one. Empty if it is one of the nodes with which the cluster began.
     pub nodes: Vec<NodeAddress>,
 }
 
@@ -39,7 +39,8 @@ pub struct Config {
     /// Addresses here take precedence over those that nodes have registered. A node that is added here later does not
     /// become a member: it must [`join`](fn@crate::join).
     pub nodes: Vec<NodeAddress>,
-    /// Set if the node has joined a running cluster: see [`Config::joined()`]. Then it never starts a Raft group.
+    /// Set if the node has joined a running cluster: see [`Config::joined()`]. Such a node never initializes a Raft group: it waits
+    /// until a leader adds it.
     pub joined: Option<JoinedNode>,
     /// Address on which this node listens for other nodes (host:port), such as `0.0.0.0:7100`. `None`: its own address
     /// in `nodes`.
@@ -52,10 +53,10 @@ pub struct Config {
     pub kafka: String,
     /// The services this node runs. Topics of other services get no replicas here, and lose those that they have.
     pub services: Vec<String>,
-    /// The code of these services. The runtime sets it.
+    /// The build of each of these services: the id of its executable, and its versions. The runtime sets it.
     #[doc(hidden)]
     pub builds: Vec<ServiceBuild>,
-    /// The latest protocol version that this node registers. Tests change it to play another build.
+    /// The latest protocol version that this node registers. Tests change it to simulate another build.
     #[doc(hidden)]
     pub protocol: u32,
     /// Limits on records, memory, files and partitions.
@@ -69,11 +70,11 @@ pub struct Config {
     /// Handles calls from other nodes ([`Log::call`](crate::Log::call)).
     #[doc(hidden)]
     pub calls: Calls,
-    /// Gets the connections that the port for other nodes refuses, and the nodes that it admits.
+    /// Is notified of each connection that the peer port refuses, and of each node that this one admits to the cluster.
     pub audit: ConnectionAudit,
     /// Gets the [metrics](crate::telemetry). Default: the global recorder.
     pub recorder: Recorder,
-    /// What a [`Halt`](crate::Halt) does. Default: it ends the process.
+    /// What happens when the node stops itself after a fatal error ([`Halt`](crate::Halt)). Default: the process ends.
     pub on_halt: OnHalt,
 }
 

@@ -1,4 +1,5 @@
-//! Decodes replicated messages without dropping anything.
+//! Decodes the protobuf messages in entries and checkpoints, and refuses those with unknown fields. A newer build (version of the
+//! program) has written such a message, and this one must halt rather than apply a part of it.
 use crate::halt::Halt;
 use bytes::Buf;
 use prost::Message;
@@ -18,7 +19,7 @@ pub enum ContentError {
 }
 
 impl ContentError {
-    /// The kind of halt, if the content is intact but of another build.
+    /// The reason to halt with, if another build has written the content. `None`: the content is malformed.
     pub(crate) fn halt(&self) -> Option<fn(String) -> Halt> {
         match self {
             ContentError::Invalid(_) => None,

@@ -1,4 +1,7 @@
-//! What the cluster map says about the builds that run one service.
+//! The builds (executables) that run one service on the nodes of the cluster. During a rolling upgrade there are several.
+//!
+//! Each node registers its build with two versions: the *state version*, which is that of the service's state, and the latest
+//! *event format* that it can read.
 use corduroy_proto::v1::ServiceBuild;
 
 /// The builds of a service on all nodes, running or not.
@@ -32,7 +35,8 @@ impl Deployment {
         self.builds.iter().all(|build| build.state_version == state_version)
     }
 
-    /// Whether another build with the same state version was there first. If their states differ, the earlier build is right.
+    /// Whether `build` is a canary: another build with the same state version was registered before it. If the two compute
+    /// different states, the earlier build counts as right.
     pub fn is_canary(&self, build: &ServiceBuild) -> bool {
         let first = self.builds.iter().find(|other| other.state_version == build.state_version);
         first.is_some_and(|first| first.id != build.id)

@@ -69,7 +69,8 @@ pub enum LogError {
         actual: Option<Offset>,
     },
     /// Earlier records of the producer are missing, because their append failed or because the producer was forgotten
-    /// (24 h after its last append). Or other records have these sequence numbers. Nothing was appended; go on with `expected`.
+    /// (24 h after its last append). It is also returned if the producer has used these sequence numbers for other records. Nothing
+    /// was appended; continue with the sequence number `expected`.
     #[error("{partition} expects record {expected} of producer {producer} next, not record {sequence}")]
     OutOfSequence {
         /// `topic/partition`.
@@ -105,7 +106,8 @@ pub enum LogError {
         /// Number of the first record of the append.
         sequence: u64,
     },
-    /// Another consumer has taken over the cursor. Nothing was changed; stop consuming, or take the cursor back.
+    /// Another consumer has taken over the cursor (a stored consumer offset), and has raised its fence, which is a fencing token.
+    /// Nothing was changed; stop consuming, or take the cursor back.
     #[error(
         "cursor {name:?} of {partition} has fence {current}, the request has {fence}: it was deleted, or another consumer or a group has taken it over"
     )]
@@ -198,8 +200,8 @@ pub enum LogError {
         /// The first offset that is kept.
         start: Offset,
     },
-    /// The cluster was restored, and may have lost records that the reader has read. Other records get their offsets.
-    /// Discard what was read from `end` on, and continue there.
+    /// The cluster was restored from a backup, and may have lost records that the reader has read. New records reuse the offsets of
+    /// the lost ones. Discard what was read from `end` on, and continue there.
     #[error(
         "the cluster was restored, and {topic}/{partition} may have changed from offset {end} on: read again from there"
     )]

@@ -1,4 +1,4 @@
-//! The reasons for which a node stops itself.
+//! Halts: the reasons for which a node stops itself, each with a name and an exit code.
 use crate::id::NodeId;
 use std::fmt;
 
@@ -17,7 +17,7 @@ pub enum Halt {
     UnknownEntry(String),
     /// This node's state differs from the leader's at the same entry.
     Diverged(String),
-    /// This build, or one of its services, does not fit what another one has written.
+    /// This build, or one of its services, cannot continue from the data that another build has written.
     IncompatibleBuild(String),
     /// The node has left its cluster.
     Removed(String),

@@ -10,8 +10,8 @@ pub type Offset = u64;
 /// A Raft term. It has at most one leader.
 pub type Term = u64;
 
-/// The highest index, offset or count that a snapshot may contain. No log grows this far, and no log that continues
-/// from here reaches the end of a `u64`. So adding to these numbers needs no check.
+/// The highest index, offset or count that a snapshot may contain. No real log grows this far, and even a log that starts at this
+/// value cannot overflow a `u64`. So additions to these numbers need no overflow check.
 pub(crate) const MAX_COUNTER: u64 = u64::MAX / 2;
 
 /// Id of a cluster. WAL frames, handshakes and snapshots contain it.
@@ -42,7 +42,7 @@ impl FromStr for ClusterId {
 pub struct PartitionId(pub u64);
 
 impl PartitionId {
-    /// `_cluster/0`, which has the cluster map.
+    /// `_cluster/0`, the partition with the cluster's metadata (the cluster map).
     pub const CLUSTER: PartitionId = PartitionId(0);
 
     /// Partition `partition` of the topic with id `topic`.

@@ -1,5 +1,8 @@
 //! How a new node becomes a member of a running cluster, before its log is opened.
 //!
+//! Until it has an id, the node is known by its *incarnation*: random bytes that identify its data directory. The *cluster map* is
+//! the replicated metadata that lists the members.
+//!
 //! ```text
 //!   newcomer ── writes DIR/joining: incarnation, addresses
 //!      │ ─────── JoinRequest ──────▶ any member
@@ -8,8 +11,8 @@
 //!      └── writes DIR/joining: id, nodes ──▶ Config::joined ──▶ Log::open
 //! ```
 //!
-//! **Invariant**: an incarnation is on disk before any member learns of it, and the cluster map gives it one id. So a
-//! crash at any point is followed by the same question, and by the same answer.
+//! **Invariant**: an incarnation is on disk before any member learns of it, and the cluster map gives it one id. So after a crash
+//! at any point, the node asks again with the same incarnation, and gets the same id.
 use crate::{
     address::NodeAddress,
     config::JoinedNode,
@@ -40,7 +43,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How often the caller is told why the node still waits.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Name of the file in the data directory, and of its side file.
+/// Name of the file in the data directory, and of the temporary file through which it is replaced.
 const FILE: &str = "joining";
 const SIDE_FILE: &str = "joining.new";
 /// A longer file is damaged.
@@ -55,7 +58,7 @@ pub struct JoinRequest {
     pub dir: PathBuf,
     /// Id of the cluster.
     pub cluster: ClusterId,
-    /// Addresses of members for other nodes (host:port), asked in turn.
+    /// Peer addresses (host:port) of existing members. They are asked in turn.
     pub contacts: Vec<String>,
     /// The addresses of this node, with any id. If a member with this peer address does not run any more, this node
     /// replaces it.
@@ -88,8 +91,8 @@ pub enum JoinError {
     Open(#[from] OpenError),
 }
 
-/// Joins a running cluster: asks the contacts until one answers. If none decides, `waiting` is called with the reason,
-/// and again every ten seconds. Then start the node with [`Config::joined()`](crate::Config::joined()).
+/// Joins a running cluster: asks the contacts until one answers. While no contact admits or refuses the node, `waiting` is called
+/// with the reason, every ten seconds. After a success, start the node with [`Config::joined()`](crate::Config::joined()).
 ///
 /// If the data directory belongs to a member already, this returns at once and needs no network. So a node can call it
 /// at every start.
@@ -159,7 +162,7 @@ pub(crate) fn saved_member(disk: &dyn Disk, dir: &Path, cluster: ClusterId) -> R
     Ok(load(disk, dir)?.filter(|saved| saved.cluster_id[..] == cluster.0).as_ref().and_then(member))
 }
 
-/// Asks the contacts in turn until one decides.
+/// Asks the contacts in turn until one admits or refuses this node.
 async fn ask_contacts(
     net: &Arc<dyn Net>,
     contacts: &[String],
@@ -189,8 +192,8 @@ async fn ask_contacts(
     }
 }
 
-/// The member to which a data directory belongs already, if there is one. The error continues a sentence that begins
-/// with the directory.
+/// The member to which a data directory belongs already, if there is one. The caller puts the path of the directory in front of the
+/// error text.
 fn known_member(identity: Option<&Identity>, saved: Option<&JoiningNode>) -> Result<Option<JoinedNode>, String> {
     let joined = saved.and_then(member);
     let Some(&Identity { node: id, incarnation, joined: has_joined, .. }) = identity else { return Ok(joined) };

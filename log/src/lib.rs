@@ -48,7 +48,7 @@ mod stop;
 
 pub mod telemetry;
 
-// Everything below is a function of these interfaces.
+// Disk, network, clock, randomness and tasks. All later modules reach them only through these interfaces.
 pub mod world;
 
 // The formats of batches, and the write-ahead log: one set of segment files per node.

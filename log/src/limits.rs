@@ -26,11 +26,12 @@ pub struct Limits {
     /// Bytes per second of old entries that this node sends to new replicas, for all partitions together. Entries that
     /// are appended during the copy do not count.
     pub move_bytes_per_second: u64,
-    /// Bytes per second that the scrub reads, at most.
+    /// Bytes per second that the scrub (the periodic verification of all stored data) reads, at most.
     pub scrub_bytes_per_second: u64,
-    /// Read cache of each view. 0: this node keeps no views, so it cannot look up records by key or by time.
+    /// Read cache of each view (an index that is derived from the log). 0: this node keeps no views, so it cannot look up records
+    /// by key or by time.
     pub view_cache_bytes: u64,
-    /// A partition gets a checkpoint after at most this many bytes of batches.
+    /// A partition gets a checkpoint (its state in a file) after at most this many bytes of batches.
     pub checkpoint_bytes: u64,
     /// Maximum number of partitions per topic.
     pub partitions: u32,

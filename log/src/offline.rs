@@ -2,6 +2,10 @@
 //!
 //! Everything that is read is verified, and nothing is written. The log of a stopped replica may end with entries
 //! that are not known to be committed; they are left out by default.
+//!
+//! A purged log begins after a checkpoint, its *base*, whose *archive* has the earlier records. *Trimmed* records are deleted
+//! for readers, but may still be on disk. The *fold* replays the batches, to find out which were accepted and which offsets
+//! their records have.
 mod stopped_node;
 
 pub(crate) use stopped_node::{LaterBase, Overlap, READ_BYTES, StoppedNode};

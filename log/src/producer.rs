@@ -1,4 +1,5 @@
-//! Ids of producers, and digests of record keys.
+//! What conditional appends are checked by: the stamp of an idempotent producer (id, epoch and sequence number), and the digest of
+//! a record key.
 pub use corduroy_proto::batch::{ProducerId, ProducerStamp};
 
 pub(crate) use corduroy_proto::batch::KeyDigest;

@@ -5,7 +5,7 @@ use std::{fmt, io, net::IpAddr, sync::Arc, time::Duration};
 
 type Record = dyn Fn(ConnectionEvent<'_>) + Send + Sync;
 
-/// A decision about who is at the other end of a connection.
+/// A caller was refused, or was admitted as a new node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionEvent<'a> {
     /// The caller was refused, for example a node of another cluster.
@@ -17,7 +17,7 @@ pub enum ConnectionEvent<'a> {
     },
     /// This node has admitted the caller to the cluster.
     Joined {
-        /// The id that it has got.
+        /// The node id that it was given.
         node: NodeId,
         /// Its address for other nodes.
         address: &'a str,
@@ -44,7 +44,7 @@ impl ConnectionAudit {
         self.record(ConnectionEvent::Refused { address, reason });
     }
 
-    /// Records a failed handshake, unless the other end has just closed the connection: some health checks do.
+    /// Records a failed handshake, unless the other end has just closed the connection: some health checks connect and close at once.
     pub(crate) fn record_error(&self, address: IpAddr, error: &io::Error) {
         if !matches!(
             error.kind(),

@@ -1,5 +1,8 @@
 //! Finds corruption on this node's disk, and repairs it from other nodes.
 //!
+//! The *scrub* is a background task that reads and verifies all stored data. A *base* is the checkpoint after which the log of a
+//! partition begins. Its *archive* has the records that are still kept from before that point.
+//!
 //! ```text
 //!   any read ──┐                       ┌─ payload of an entry ──▶ ask the other nodes ──▶ write it again, in place
 //!              ├──▶ Wal::damage() ─────┤
@@ -28,14 +31,14 @@ use corduroy_proto::{
 use futures::{StreamExt as _, future::join, stream::FuturesUnordered};
 use std::{io, sync::Arc, time::Duration};
 
-/// Pause after a round that has left damage.
+/// Pause before the next attempt, if some damage could not be repaired.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Time limit for the answer of a node.
 const ASK_TIMEOUT: Duration = Duration::from_secs(4);
 /// The scrub interval has this many slots: by default one per hour. Each file of the WAL and each base belongs to one.
 const SLOTS: u32 = 168;
 
-/// Repairs the damage that was found, until it is dropped.
+/// Repairs the damage that reads and the scrub find. Runs until it is dropped.
 pub(crate) async fn run_repairs(controller: Arc<Controller>, balancer: Arc<LeadershipBalancer>) {
     join(Box::pin(repair_archives(controller.clone())), Box::pin(repair_wal(controller, balancer))).await;
 }
@@ -132,7 +135,7 @@ async fn can_be_spared(controller: &Controller) -> bool {
 
 /// Asks all nodes for a payload. Returns the first answer with the right bytes, and its node.
 async fn fetch(host: &NodeContext, damaged: &DamagedPayload) -> Option<(NodeId, Bytes)> {
-    // A node that has no replica according to the map may still have the entry.
+    // A node that has no replica according to the cluster map may still have the entry.
     let mut answers = FuturesUnordered::new();
     for (node, _) in host.peers.health() {
         answers.push(ask_for_payload(host, node, damaged));
@@ -195,9 +198,9 @@ pub(crate) async fn read_payload(wal: &Wal, partition: PartitionId, id: LogId) -
     entries.into_iter().find(|entry| entry.id == id).map(|entry| entry.payload).ok_or_else(missing)
 }
 
-/// Reads every file of the WAL and every base once per interval, until it is dropped (R20).
+/// Verifies every file of the WAL and every base once per scrub interval (R20). Runs until it is dropped.
 ///
-/// The first slot follows from the wall clock. So a restart continues where the last run was, and nothing is stored.
+/// The current slot is computed from the wall clock. So the scrub needs no stored position to continue after a restart.
 pub(crate) async fn run_scrubs(host: Arc<NodeContext>) {
     let length = (host.timing.scrub_interval / SLOTS).max(Duration::from_micros(1));
     let began = Instant::now();

@@ -1,4 +1,8 @@
-//! The called side of a connection: does the handshake, then serves the peer's requests.
+//! The server for other nodes: does the handshake of each accepted connection, then serves the peer's requests.
+//!
+//! A peer sends Raft messages, with entries on one *replication stream* per partition; requests for *feeds* (subscriptions to a
+//! replica here); and *announcements* of its condition, its leaderships and the processes that it believes dead. If its direct link
+//! is broken, the connection arrives as a *tunnel* through a third node (`peer::router`).
 mod joining;
 
 use crate::{
@@ -55,9 +59,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Requests and heartbeats of one caller that may be in progress.
 const MAX_REQUESTS: u64 = 4096;
-/// Replication streams of one caller: more than a node can have partitions (`limits.partitions` is at most 4096).
+/// Replication streams of one caller, which needs one per partition: twice the largest allowed `limits.partitions`.
 const MAX_STREAMS: usize = 8192;
-/// Appends of one stream that may be in progress: more than the caller's window has.
+/// Appends of one stream that may be in progress: more than a leader sends without waiting for an ack.
 const MAX_PENDING_APPENDS: u64 = 256;
 
 /// What is needed to serve connections.
@@ -81,8 +85,8 @@ pub(crate) struct ServerContext {
     pub announcers: Announcers,
 }
 
-/// The connection on which each peer announces its state. A connection that the peer has left for another route can deliver
-/// older announcements when its link heals.
+/// For each peer, the newest connection on which it has announced its state. Announcements on older connections are ignored: after
+/// the peer has changed to another route, the old connection can still deliver outdated ones when its link heals.
 #[derive(Default)]
 pub(crate) struct Announcers {
     accepted: AtomicU64,
@@ -95,7 +99,7 @@ impl Announcers {
         self.accepted.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Records an announcement on a connection. Returns whether a later connection has made one.
+    /// Records an announcement on a connection. Returns `true` if the peer has already announced on a newer connection.
     fn is_outdated(&self, peer: NodeId, connection: u64) -> bool {
         let mut newest = self.newest.lock().expect("no panic while it is locked");
         let newest = newest.entry(peer).or_default();
@@ -144,7 +148,7 @@ async fn first_of(connection: &mut Connection) -> Option<Body> {
     first_message(world::timeout(HANDSHAKE_TIMEOUT, connection.incoming.next()).await.ok()?).ok()
 }
 
-/// Serves a connection that ends at this node.
+/// Serves a connection that is meant for this node, and is not to be relayed to another one.
 async fn serve_caller(connection: Connection, first: Option<Body>, serving: &Arc<ServerContext>) {
     let answer = match first {
         Some(Body::Hello(hello)) => return serve_peer(connection, hello, serving).await,
@@ -258,8 +262,8 @@ impl Caller {
         }
     }
 
-    /// Handles a peer's condition. The peer may have opened partitions or have disk space again, so replication to it
-    /// resumes at once.
+    /// Records the condition (disk, clock, shutdown) that a peer announces. The peer may have opened partitions or have disk space
+    /// again, so replication to it resumes at once.
     fn condition(&self, condition: &pb::NodeCondition) {
         self.serving.vitals.record_condition(self.peer, condition_of(condition));
         for partition in self.serving.hosted.awake() {
@@ -388,7 +392,7 @@ fn is_essential(vitals: &Vitals, partition: PartitionId, entry: &pb::Entry) -> b
     }
 
     let Ok(batch) = Batch::from_verified(entry.payload.clone(), entry.crc) else { return false };
-    // Services and consumers must read on, so that their sources can be trimmed.
+    // Services and consumers must be able to record their progress, so that the topics that they read can be trimmed.
     batch.only_frees_space() || (batch.command_header().is_some() || batch.records() == 0) && vitals.has_headroom()
 }
 
@@ -465,8 +469,8 @@ impl PendingAppends {
         }
 
         state.received += 1;
-        // Exempt from tokio's budget: after 128 messages in one poll, tokio would hold further ones back, and later
-        // appends could overtake them. openraft's queue is never full: it has room for 65,536 messages.
+        // Exempt from tokio's cooperative scheduling budget: after 128 messages in one poll, tokio would hold further ones back,
+        // and later appends could overtake them. openraft's queue is never full: it has room for 65,536 messages.
         let mut outcome = maybe_done(unconstrained(outcome));
         if outcome.poll_unpin(&mut Context::from_waker(&state.waker)).is_ready() {
             state.waker.wake_by_ref();
@@ -579,7 +583,7 @@ async fn answer(serving: Arc<ServerContext>, peer: NodeId, request: PeerRequest,
             }
             None => peer_response::Body::Unavailable("invalid list of quiet groups".into()),
         },
-        // The sender may not know this node's condition yet.
+        // A node with a wrong clock must not lead, and the sender may not know yet that this node's clock is wrong.
         Some(peer_request::Body::Transfer(transfer))
             if transfer.to == serving.directory.me() && !serving.vitals.trusts_clock() =>
         {

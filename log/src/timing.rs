@@ -8,16 +8,17 @@ pub struct Timing {
     pub heartbeat: Duration,
     /// A follower that hears no leader asks for votes after a random time between `election_min` and `election_max`.
     pub election_min: Duration,
-    /// See `election_min`. Also the length of a leader's lease on its followers' votes.
+    /// See `election_min`. Also the length of a leader's lease: for this long after hearing its leader, a follower refuses to vote
+    /// for another node.
     pub election_max: Duration,
-    /// A partition without appends and linearizable reads for this long becomes quiet, and costs almost no processor time. Its next
-    /// append takes one more round trip.
+    /// A partition without appends and linearizable reads for this long becomes quiet: its heartbeats bypass Raft, and cost almost
+    /// no processor time. Its next append takes one more round trip.
     pub quiet_after: Duration,
     /// Timeout of an append. After it the outcome is unknown.
     pub append_timeout: Duration,
     /// Timeout of a linearizable read.
     pub read_timeout: Duration,
-    /// A partition that has changed gets a checkpoint after at most this time.
+    /// A partition that has changed gets a checkpoint (its state in a file) after at most this time.
     pub checkpoint_interval: Duration,
     /// The scrub reads and verifies all stored data once in this time.
     pub scrub_interval: Duration,

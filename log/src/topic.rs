@@ -3,7 +3,7 @@ use crate::{error::LogError, id::NodeId};
 use corduroy_proto::{Retention, Timestamp};
 use std::time::Duration;
 
-/// A topic of the cluster map.
+/// A topic, with its settings and the nodes that have its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
     /// Name of the topic.
@@ -38,8 +38,8 @@ pub fn check_topic_name(name: &str) -> Result<(), LogError> {
     }
 }
 
-/// Checks the name of a service or a principal. These are short and in lower case, because they are also used in paths and in the
-/// names of environment variables.
+/// Checks the name of a service or a principal (a client identity). These are short and in lower case, because they are also used
+/// in paths and in the names of environment variables.
 ///
 /// # Errors
 /// As [`check_topic_name`].
@@ -74,7 +74,8 @@ pub(crate) fn check_retention(retention: Retention) -> Result<(), LogError> {
 }
 
 /// Whether the retention allows deleting some records. `time` is the time of the youngest of them, and `bytes_after` the size of
-/// all later records. `now` is `None` if no majority of the clocks is heard.
+/// all later records. `now` is a time that a majority of the nodes' clocks has reached. It is `None` if too few nodes are heard,
+/// and then nothing expires by age.
 pub(crate) fn may_delete(retention: Retention, time: Timestamp, bytes_after: u64, now: Option<Timestamp>) -> bool {
     let age = now.map(|now| Duration::from_micros(now.0.saturating_sub(time.0)));
     retention.bytes.is_some_and(|limit| bytes_after >= limit)

@@ -35,7 +35,7 @@ impl Backoff {
         std::mem::replace(&mut self.pause, following)
     }
 
-    /// The pause between the first and the longest one that is nearest to `pause`.
+    /// Clamps `pause` to the range from the first to the longest pause.
     pub fn limit(&self, pause: Duration) -> Duration {
         pause.min(self.longest).max(self.first)
     }

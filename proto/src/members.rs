@@ -1,6 +1,7 @@
-//! What the log and its client say about the nodes of a cluster.
+//! Types about the nodes of a cluster that both the log and its client return: the build of a service on a node, and the result
+//! of a request to remove a node.
 
-/// The code of a service on a node.
+/// Identifies the code that a node runs for a service, and the versions of stored data that this code supports.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct ServiceBuild {
     /// Name of the service.
@@ -9,7 +10,7 @@ pub struct ServiceBuild {
     /// Differs between executables.
     #[prost(fixed64, tag = "2")]
     pub id: u64,
-    /// The `STATE_VERSION` of the service.
+    /// The `STATE_VERSION` of the service. Its author raises it when the same events give another state than before.
     #[prost(uint32, tag = "3")]
     pub state_version: u32,
     /// The latest event format that it can read.
@@ -22,6 +23,6 @@ pub struct ServiceBuild {
 pub struct Removal {
     /// Number of partitions that have to move before the node has left.
     pub partitions: u32,
-    /// After the removal of a lost node: what became of each partition without a majority, as a sentence.
+    /// Only if the removal of a lost node was forced: one sentence for each partition that had no majority, saying how it continues.
     pub forced: Vec<String>,
 }

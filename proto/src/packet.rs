@@ -1,4 +1,4 @@
-//! Decoding packets between nodes with a limit on their memory.
+//! Decodes packets with a limit on their memory. A packet is the protobuf message in which one node sends messages to another.
 //!
 //! An element of a repeated field takes as little as two bytes on the wire and a hundred in memory. A limit on bytes
 //! alone would let a packet of 16 MiB take 1 GiB. Therefore the elements are counted in the encoded bytes first, and a

@@ -1,4 +1,6 @@
 //! The consistency of reads, and their results.
+//!
+//! *Log time* is the time that the leader gave a record's batch.
 use crate::{Record, Timestamp, v1};
 use std::sync::Arc;
 
@@ -45,7 +47,7 @@ pub struct TimeOffset {
     pub offset: u64,
     /// First offset that is kept. If it is above 0 and equal to `offset`, records since that time may have been deleted.
     pub start: u64,
-    /// First offset that could not be read.
+    /// The end of the partition at the time of the read: the first offset that was not readable yet.
     pub end: u64,
 }
 
@@ -58,7 +60,7 @@ pub struct KeyPage {
     pub next: u64,
     /// First offset that is kept. Earlier records of the key are deleted.
     pub start: u64,
-    /// First offset that could not be read. The key has no further records below it if `next` is equal to it.
+    /// The end of the partition at the time of the read. If `next` is equal to it, there are no more records of the key yet.
     pub end: u64,
 }
 
@@ -67,7 +69,8 @@ pub struct KeyPage {
 pub struct Cursor {
     /// Next offset to process: everything below it is done.
     pub offset: u64,
-    /// Commits need at least this fence. A higher one replaces it.
+    /// Fencing token, raised when another consumer takes over the cursor. A commit with a lower fence is refused; one with a higher
+    /// fence replaces this value.
     pub fence: u64,
     /// Log time of the last change.
     pub time: Timestamp,

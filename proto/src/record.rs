@@ -1,5 +1,7 @@
 //! Records as they are appended and read, and the confirmation of an append.
 //!
+//! The *log time* of a record is the time that the leader gave its batch, like Kafka's `LogAppendTime`.
+//!
 //! [`Header`] and [`NewRecord`] are also the messages `Header` and `Record` of `log.proto`.
 use crate::{Timestamp, v1};
 use bytes::Bytes;

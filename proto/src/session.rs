@@ -1,8 +1,8 @@
 //! Session tokens: for each partition, the offset up to which a client has seen events.
 //!
-//! A token is only a hint: a read waits until it has reached the offset in the token, and reads partitions that are not
-//! in the token from their leader. An unreadable token, or one that dropped positions because of its size limit, costs
-//! time but no guarantee.
+//! A client sends its token with each request, so that it reads its own writes at any node. A read waits until the replica has
+//! applied the offset in the token. Partitions that are not in the token are read from their leader. So if a token is unreadable, or
+//! has dropped positions because of its size limit, reads are slower but still correct.
 use crate::runtime::Position;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use prost::Message;

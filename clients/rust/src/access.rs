@@ -1,4 +1,7 @@
-//! Credentials of people and programs.
+//! Admin calls that create, renew, change and revoke credentials.
+//!
+//! Credentials belong to the *name* of a person or program. A name has *rules*, such as `read:orders`, that say what it may do.
+//! A *role* is a short name for several rules.
 use crate::{Admin, Credentials, Error, Timestamp, pool::Channel, retry::CallKind};
 use corduroy_proto::v1::{self, admin_client::AdminClient};
 use corduroy_tls::{Addresses, Token};
@@ -9,7 +12,7 @@ use std::time::Duration;
 pub struct AccessInfo {
     /// Name of the person or program.
     pub name: String,
-    /// Rules, such as `read:orders`, without roles.
+    /// Rules, such as `read:orders`. Roles are expanded into their rules.
     pub rules: Vec<String>,
     /// Time at which the credentials expire. `None`: never.
     pub expires: Option<Timestamp>,

@@ -1,4 +1,7 @@
 //! The admin client: cluster status and topic management.
+//!
+//! The status is merged from the answers of all nodes. The *cluster map* is the replicated metadata of the cluster: its members,
+//! its topics, and where their replicas are.
 use crate::{
     Error, MoveView, NewTopic, Retention, ServiceBuild, ServiceView,
     client::{ATTEMPT_TIMEOUT, MAX_TIMEOUT},
@@ -19,7 +22,7 @@ use tonic::{Response, Status};
 
 /// Timeout of a status request to one node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A node takes up to a second to find the lag of its consumers.
+/// Timeout of a diagnostics request. A node takes up to a second to find the lag of its consumers.
 const DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(4);
 /// Pause between two requests for the list of members. The first request comes sooner.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -538,7 +541,8 @@ impl Admin {
 
             let is_waiting = !matches!(error, Error::Unreachable(_) | Error::UnknownTopic(_));
             let pause = match retry::next_step(&error, kind, address) {
-                // A node updates its map before it refuses a change, and each attempt is a record in the audit log.
+                // Do not retry a change of an unknown topic: the node has updated its cluster map before it refused, and each attempt
+                // would add a record to the audit log.
                 _ if kind != CallKind::Read && matches!(error, Error::UnknownTopic(_)) => None,
                 // One round is enough to know that all nodes are unreachable, or that none knows the topic.
                 NextStep::Elsewhere | NextStep::Follow(_) if attempt + 1 < endpoints.len() => Some(Duration::ZERO),

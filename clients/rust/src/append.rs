@@ -1,4 +1,6 @@
 //! Single appends, with or without a condition.
+//!
+//! Appends are *numbered*: they carry a producer id and a sequence number, so the partition recognizes a retry and appends it once.
 use crate::{Ack, Client, Error, NewRecord, retry::CallKind};
 use bytes::Bytes;
 use corduroy_proto::{

@@ -179,7 +179,8 @@ struct Inner {
     call_ids: CallIds,
 }
 
-/// Keeps the list of nodes current until the client is dropped. When a call fails, all known nodes may have left already.
+/// Refreshes the list of nodes until the client is dropped. Refreshing only after a failed call would be too late: all known nodes
+/// may have left the cluster by then.
 async fn refresh(client: Weak<Inner>) {
     let mut last = None;
     loop {
@@ -386,7 +387,8 @@ impl Client {
                 Err(error) => error,
             };
 
-            // A leader that has confirmed its leadership knows the topic's name. So the call refers to a deleted topic of that name.
+            // The same node has answered `UnknownTopic` twice, and in between it has confirmed that it leads a topic with this name.
+            // So it is not just behind: the call refers to an earlier topic with that name, which was deleted.
             let is_deleted = matches!((&node_error, &error), (Some(Error::UnknownTopic(_)), Error::UnknownTopic(_)))
                 && is_lost(lost.as_ref(), &leader.address);
             let step = if is_deleted { NextStep::GiveUp } else { retry::next_step(&error, kind, &leader.address) };

@@ -1,5 +1,8 @@
 //! Consumers: read all partitions of a topic or one of them, from an offset or from a named cursor.
 //!
+//! A *cursor* is a committed offset that is stored in the partition under a name. A consumer that takes over a cursor raises its
+//! *fence* (a fencing token), so that commits of the previous owner are refused.
+//!
 //! ```text
 //! a task per partition: Subscription ─▶ decoded ─┐
 //!                                                ├─▶ [one response per partition] ─▶ Consumer::next ─▶ the caller
@@ -34,7 +37,7 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum flow-control credit of a partition in bytes. Less would lead to very small responses.
 const MIN_CREDIT: u64 = 64 << 10;
 
-/// Where a consumer starts if it has no cursor, or a new one.
+/// Where a consumer starts if it uses no cursor, or if its cursor does not exist yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StartAt {
     /// At the first record that is kept.

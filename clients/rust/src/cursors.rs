@@ -1,11 +1,14 @@
 //! Named cursors: the progress of consumers, stored in the partition.
 //!
-//! Each change has a stamp, so an attempt that arrives late does not undo the next change.
+//! A cursor has an offset and a *fence* (a fencing token). Taking over a cursor raises its fence, and commits with a lower one are
+//! refused. Each change also carries a *stamp*, a producer id with an epoch (see `producer_ids.rs`), by which the partition recognizes
+//! a delayed attempt. Such an attempt then cannot undo a later change.
 use crate::{Client, Cursor, Error, ReadOptions, Records, retry::CallKind};
 use corduroy_proto::v1;
 use std::collections::BTreeMap;
 
-/// An offset, and what it refers to. A node refuses it if the topic was created again, or a restore has lost records before it.
+/// An offset, with the ids of the topic and of the last restore from a backup at the time it was read. A node refuses it if the
+/// topic was since deleted and created again, or if a later restore has lost records before the offset.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Position {
     pub offset: u64,

@@ -84,8 +84,8 @@ pub enum Error {
         /// Actual offset of the key's last record. `None` if the key has no records.
         actual: Option<u64>,
     },
-    /// The partition misses earlier records of this producer: it has forgotten the producer (24 h after its last
-    /// append), or has lost the records. Or other records have these sequence numbers. Nothing was appended.
+    /// The sequence number of the append is not the next one of its producer. The partition has forgotten the producer (24 h after its
+    /// last append), has lost its earlier records, or has other records with these sequence numbers. Nothing was appended.
     #[error("{message}")]
     OutOfSequence {
         /// Message from the node.
@@ -109,7 +109,7 @@ pub enum Error {
     CursorFenced {
         /// Message from the node.
         message: String,
-        /// Current fence of the cursor.
+        /// Current fence (fencing token) of the cursor. Each takeover raises it.
         current: u64,
     },
     /// The partition has reached its limit of producers, cursors or keys. Nothing was changed.
@@ -263,7 +263,7 @@ impl Error {
         Self::from_reason(&info.reason, message, hint, retry_after)
     }
 
-    /// Converts a problem of a service.
+    /// Converts a *problem*: an error of a service, which has a name such as `no-quorum`.
     fn from_problem(
         name: &str,
         message: String,

@@ -1,5 +1,7 @@
 //! Consumer groups: workers share the partitions of their topics.
 //!
+//! The committed offsets of a group are *cursors*: offsets that each partition stores under the name of the group.
+//!
 //! ```text
 //! heartbeats ─▶ a reader for each assigned partition ─▶ GroupConsumer::next ─▶ the caller
 //!      ▲                                                         │ processed

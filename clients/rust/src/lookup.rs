@@ -1,4 +1,4 @@
-//! Lookups by time and by key.
+//! Lookups by key, and by *log time*: the time that the leader gave a record when it was appended.
 use crate::{Client, Error, KeyPage, ReadOptions, TimeOffset, Timestamp};
 use corduroy_proto::v1;
 

@@ -1,4 +1,5 @@
-//! Members of the cluster: which services they run, which nodes leave, and whose replicas are being moved.
+//! Admin calls that remove nodes, change the replication of a topic, or resume a restored cluster. Also the parts of the cluster
+//! status that say which nodes run each service, and which replicas are being moved.
 use crate::{Admin, Error, NodeView, TopicInfo, admin::topic, retry::CallKind};
 use corduroy_proto::{Removal, v1};
 use std::{collections::BTreeMap, time::Duration};
@@ -137,7 +138,8 @@ impl Admin {
         kept.await.map(drop)
     }
 
-    /// Ends the hold of a restored cluster: services and retentions begin to work. Returns whether it was held.
+    /// Resumes a cluster that was restored from a backup. Until then it is *held*: services execute nothing, and retention deletes no
+    /// records. Returns whether it was held.
     ///
     /// # Errors
     /// `NotAllowed`, `Unavailable`, `UnknownOutcome`.

@@ -1,4 +1,7 @@
 //! One connection per node, opened at the first use.
+//!
+//! If the client reaches the cluster only through a load balancer or a forwarded port (the *gateway*), all calls use that one
+//! connection. A header then names the node to which the call must be forwarded.
 use crate::Error;
 use corduroy_proto::v1::{admin_client::AdminClient, log_client::LogClient};
 use corduroy_tls::{ClientTls, Connector, Credentials, Protocol};
@@ -30,7 +33,7 @@ const FRAME: u32 = 256 << 10;
 /// Interval of HTTP/2 pings, and the time to wait for the reply before the connection counts as broken.
 const KEEPALIVE: Duration = Duration::from_secs(3);
 
-/// The metadata that lets a node pass a call on to the node with this gRPC address.
+/// Key of the gRPC metadata that asks a node to forward a call. Its value is the gRPC address of the target node.
 pub const FORWARD_TO: &str = "corduroy-forward-to";
 
 /// A connection to a node. Sends the token of the client, if it has one, with each request.

@@ -13,8 +13,9 @@
 //! numbers as long as it may have been appended. A partition accepts the numbers of a producer in order and each once,
 //! so a request can be sent again, to any leader, until it is answered.
 //!
-//! **Invariant**: sequence numbers are reused for other records only in a new *epoch*. Before that, all requests of the
-//! old epoch whose outcome is unknown are reported as such. A partition that has seen the new epoch refuses older ones.
+//! **Invariant**: sequence numbers are reused for other records only in a new producer *epoch*, which numbers them from 0 again.
+//! Before it begins, all requests of the old epoch that may have been appended fail with `UnknownOutcome`. A partition that has seen
+//! the new epoch refuses older ones.
 mod sender;
 
 mod queue;
@@ -122,8 +123,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Maximum number of requests in flight to one partition, 1 to 64. Default: 8. A request below 64 KiB also waits until it
-    /// has as many batches as those in flight together, unless it is flushed.
+    /// Maximum number of requests in flight to one partition, 1 to 64. Default: 8. Unless it is flushed, a request below 64 KiB also
+    /// waits until it combines as many `send` or `send_batch` calls as all requests in flight together.
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]

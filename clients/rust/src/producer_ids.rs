@@ -3,6 +3,9 @@
 //! Concurrent conditional appends cannot share a producer id: if one were refused, there would be a gap in the sequence
 //! numbers before the next. So each has its own id while it is in flight. Ids are reused, because a partition remembers
 //! every producer id: it needs as many as there were concurrent appends, not one per append.
+//!
+//! Changes of cursors (the stored offsets of consumers) use producer ids, too. Each carries a *stamp*: a producer id, and an epoch that
+//! rises with each call. By it the partition recognizes a delayed attempt of an earlier call.
 use crate::Error;
 use corduroy_proto::v1;
 use std::{
@@ -75,10 +78,10 @@ impl LeasedProducer {
     }
 }
 
-/// The identities of changes of cursors. Each call is a new epoch of a producer that no other call uses meanwhile.
+/// Hands out the stamps for changes of cursors. Each call has exclusive use of a producer id, with a new epoch.
 ///
-/// A call without an answer may still arrive. So the next change of that cursor uses the same producer, and its later epoch fences
-/// the old call.
+/// A call that got no answer may still reach the partition. So the next change of the same cursor uses the same producer id. Its higher
+/// epoch makes the partition refuse the old call.
 #[derive(Debug)]
 pub(crate) struct CallIds {
     free: Semaphore,

@@ -80,7 +80,7 @@ pub(crate) struct Routes {
     table: Mutex<RoutingTable>,
     /// Notifies waiting tasks when the table changes.
     pub(crate) changed: Notify,
-    /// `limits.batch` of the node that has answered last.
+    /// Maximum size of a batch in bytes: the setting `limits.batch` of the node that has answered last.
     pub(crate) batch_bytes: AtomicU64,
 }
 

@@ -1,4 +1,7 @@
 //! Commands and queries for any service, with the types of its contract.
+//!
+//! A *contract* is the name of a service and the types of its messages. An *aggregate* is the state that a service keeps for one key.
+//! The *session* holds the offsets that this client has seen; each request carries them, so that a read never returns older state.
 use crate::{
     Client, Error,
     client::ATTEMPT_TIMEOUT,

@@ -1,4 +1,7 @@
 //! Subscriptions: read one partition from an offset on, and wait for new records.
+//!
+//! Any replica can serve a subscription. A node that is cut off from the cluster looks like one without new records. So when its node
+//! is silent, the subscription *probes* another replica: it asks for its end offset, and moves there if that replica has more records.
 use crate::{Client, Consistency, Error, ReadOptions, Record, Timestamp, client::NodeSelector, cursors::Position};
 use corduroy_proto::{
     Backoff,
@@ -37,7 +40,7 @@ pub struct Subscription {
     topic: String,
     /// Distinguishes the topic from a later one with the same name. 0 before the first response.
     topic_id: u32,
-    /// The restore that `next` belongs to. `None`: unknown.
+    /// Id of the cluster's last restore from a backup at the time when the offset `next` was read. `None`: unknown.
     restore_id: Option<u64>,
     partition: u32,
     next: u64,

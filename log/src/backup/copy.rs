@@ -1,11 +1,12 @@
 //! Copies a running cluster into a backup directory.
 //!
-//! A *pass* copies what is new in the map, and then in each partition of that map. Passes are repeated until one needs no
-//! new base and misses no topic. Then every copy begins before the start of that pass and ends after it. So the backup
-//! contains the state of the whole cluster at that moment.
+//! A *pass* copies what is new in the cluster map, and then in each partition of that map. A copy has the entries of a log and
+//! its *base*, the checkpoint after which a purged log begins. Passes are repeated until one needs no new base and finds no
+//! topic deleted. Then every copy covers the moment at which that pass began. So the backup contains the state of the whole
+//! cluster at that moment.
 //!
-//! Before it copies, a pass notes where all logs end. What a consumer had written before a commit up to there is in the
-//! copies. So a restore can trust these commits, without comparing clocks.
+//! Before it copies, a pass notes where each log ends. A consumer appends its output before it commits its cursor. So if a
+//! commit is below the noted end, the copies also have that output, and a restore can keep the commit without comparing clocks.
 use super::{
     BackupError, Progress, failed,
     file::{self, BlockError, LogChain, LogFile, LogPart, LogReader},
@@ -172,7 +173,7 @@ struct Backup<'a> {
     progress: Progress<'a>,
     /// `None`: the directory has no backup, and no node has answered yet.
     cluster: Option<ClusterId>,
-    /// As in the manifest.
+    /// The random id of one node's data directory. It tells this cluster from a later one with the same cluster id.
     incarnation: Option<String>,
     copies: BTreeMap<PartitionId, LogCopy>,
     unsynced: BTreeSet<PartitionId>,
@@ -286,7 +287,7 @@ impl<'a> Backup<'a> {
 
         for (id, name) in partitions {
             let is_skipped = is_skipped(&name);
-            // A shorter copy may not fit the old ones of the skipped partitions.
+            // A copy that begins at a newer base may not fit the old copies of the skipped partitions.
             let may_shorten = is_first && !self.is_partial;
             self.run(id, &name, if is_skipped { Task::Skip } else { Task::Copy { may_shorten } }).await?;
             if let Some(LogCopy { file, .. }) = self.copies.get_mut(&id) {
@@ -371,7 +372,7 @@ impl<'a> Backup<'a> {
 
         self.begin(id, name, (end.first > 0).then_some(node)).await?;
 
-        // What is intact of a damaged file may be all that is left of an earlier log.
+        // Replace a damaged file only by the same log. If the log differs, the file may be the last copy of the old one.
         if let Some(replaced) = replaced {
             self.copy_entries(id, node, replaced.next).await?;
             let file = &self.copies[&id].file;
@@ -382,7 +383,7 @@ impl<'a> Backup<'a> {
 
         self.copy_entries(id, node, end.next).await?;
         let chain = &self.copies[&id].chain;
-        // A base that is newer than the end has its own hash.
+        // The hashes can be compared only at the same index. A base that was taken meanwhile may reach beyond `end`.
         if chain.next == end.next && chain.hash[..] != end.log_hash[..] {
             return Err(self.differs(name).into());
         }
@@ -478,8 +479,9 @@ impl<'a> Backup<'a> {
         )))
     }
 
-    /// Refuses to replace a backup that can be restored with one that may not. A restore ends each listener of a skipped
-    /// partition early, and then the listeners of those, but it cannot end a log before its base.
+    /// Refuses a new base that could make a partial backup impossible to restore. A *listener* is a service that reads other
+    /// partitions. If one of these was skipped, a restore must end the listener's log early, and then the logs of its own
+    /// listeners. That is impossible before a base that lacks a part of its history.
     fn check_listener(&self, name: &str, base: &pb::PartitionSnapshot) -> Result<(), BackupError> {
         let is_listener = base.decisions.as_ref().is_some_and(|decisions| !decisions.sources.is_empty());
         if self.is_partial && is_listener && !self.earlier.is_empty() && !has_whole_history(base) {
@@ -503,7 +505,8 @@ impl<'a> Backup<'a> {
         ))))
     }
 
-    /// Refuses a map that never had the node of the manifest. Log hashes do not show that if the map's log is purged.
+    /// Refuses another cluster with the same id: its map never had the incarnation that the manifest names. Log hashes cannot
+    /// detect such a cluster once the map's log is purged.
     fn check_incarnation(&mut self, map: &Map) -> Result<(), BackupError> {
         let all = map.nodes.values().map(|node| &node.incarnation).chain(map.removed_incarnations.values());
         let mut all = all.filter(|incarnation| !incarnation.is_empty()).map(|incarnation| file::hex(incarnation));

@@ -1,9 +1,9 @@
-//! Decides where each log of a restore ends. Pure.
+//! Decides where each log of a restore ends (the *cut*). Does no I/O.
 //!
-//! The copies end at different times, so a service may have read records that the copy of its source lacks. Its state would
-//! then have effects without causes, and it would skip the new records at these offsets (F46). Therefore all logs are
-//! replayed together, and an entry waits until the records that it has read are replayed. What still waits at the end is
-//! left out, with all entries after it.
+//! The copies end at different times, so a service may have read records that the copy of its source (a partition that it
+//! reads) lacks. Its state would then have effects without causes, and it would skip the new records at these offsets (F46).
+//! Therefore all logs are replayed together, and an entry waits until the records that it has read are replayed. What still
+//! waits at the end is left out, with all entries after it.
 use crate::{
     batch::{Batch, CursorChange, seal_cursors},
     cluster::Map,
@@ -51,15 +51,16 @@ impl Cut {
         batch.sources().all(|(source, read)| self.has_records(source, read.end))
     }
 
-    /// Whether a membership with this highest id may be replayed. The new cluster gives unknown ids to other nodes, which
-    /// would then take themselves for old voters.
+    /// Whether a membership with this highest id may be replayed. An id that the restored map does not know will be given to a
+    /// new node, which would then mistake itself for the old voter with that id.
     pub(super) fn allows_member(&self, node: NodeId) -> bool {
         node <= self.last_node
     }
 }
 
-/// Takes the trims out of a batch, and returns the highest one. A trim relies on how far the listening services had read,
-/// and their logs may be cut before that. The batch stays, because its log time has effects.
+/// Sets the trims in a batch to offset 0, and returns the highest offset that they had. A trim deletes old records once all
+/// services have read them. After the cut, a service may have to read them again. The batch stays, because its log time has
+/// effects.
 pub(super) fn take_trim(batch: &mut Batch) -> Option<Offset> {
     let mut changes = batch.cursor_changes();
     let mut highest = None;
@@ -76,7 +77,8 @@ pub(super) fn take_trim(batch: &mut Batch) -> Option<Offset> {
 }
 
 /// Keeps the commits of a batch from advancing their cursors, because the copies may lack what the consumers had written. The
-/// commits stay for their fences. `offset_of` returns the offset of a cursor.
+/// commits stay in the batch, because they also set the cursor's fence, the number that locks out earlier consumers.
+/// `offset_of` returns the offset of a cursor.
 pub(super) fn hold_cursors(batch: &mut Batch, offset_of: impl Fn(&str) -> Offset) {
     let mut changes = batch.cursor_changes();
     for change in &mut changes {

@@ -1,5 +1,6 @@
-//! The file with the log of one partition: a line with the name of the file, then blocks with the chunks of the base, if
-//! there is one, and then blocks with the entries.
+//! The backup file of one partition: its format, and how it is written and verified. It has a line with its own name, then
+//! blocks with the chunks of the base (the checkpoint after which a purged log begins), if there is one, and then blocks with
+//! the entries.
 //!
 //! ```text
 //!   block:  CRC32C u32 │ length u32 │ kind u8 │ content        the checksum covers all that follows it
@@ -91,7 +92,7 @@ impl LogPart {
     }
 }
 
-/// Follows the parts of a log: checks that none is missing, and computes the log hash.
+/// Follows the parts of a log: checks that none is missing, and computes the log hash, a running hash over all entries.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogChain {
     /// Index of the first entry.
@@ -170,7 +171,8 @@ pub(super) struct LogFile {
     pub next: u64,
     /// Log hash after the last entry, in hexadecimal.
     pub log_hash: String,
-    /// BLAKE3 of the digest before the last block and of that block, in hexadecimal. Unlike checksums it cannot be forged.
+    /// A hash chain over all blocks, in hexadecimal: each step is BLAKE3 of the previous digest and the next block. Unlike a
+    /// checksum, it cannot be forged.
     pub digest: String,
     /// The entries below this index were committed before the last pass began to copy.
     pub cursors_end: u64,
@@ -230,7 +232,7 @@ impl LogFile {
     }
 }
 
-/// The first line of a file. It has the file name, so that a copy under another name is not taken for a leftover.
+/// The first line of a file. It has the file name, so that a user's copy under another name is not deleted as a leftover.
 pub(super) fn first_line(name: &str) -> String {
     format!("corduroy backup {name}\n")
 }

@@ -16,7 +16,8 @@ const MAX_LEN: u64 = 64 << 20;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Manifest {
     pub cluster: ClusterId,
-    /// The incarnation of one node, in hexadecimal. A cluster that starts again with the same id has no such node.
+    /// The incarnation (the random id of the data directory) of one node, in hexadecimal. A cluster that starts again with the
+    /// same id has no such node.
     pub incarnation: String,
     pub as_of: Timestamp,
     pub logs: Vec<LogFile>,

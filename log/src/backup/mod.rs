@@ -6,15 +6,17 @@
 //!   data directories of stopped nodes ────────────────┘
 //! ```
 //!
-//! A backup has the base and the entries of one replica of each partition, as they are stored (`copy`). The cluster does
-//! not pause for it, so the copies end at different times. A restore cuts them where they fit together (`cut`).
+//! A backup has one replica of each partition, as it is stored (`copy`): its entries, and its *base*, the checkpoint after
+//! which a purged log begins. The cluster does not pause for it, so the copies end at different times. A restore cuts them
+//! where they fit together (`cut`).
 //!
 //! **Invariant**: a backup is complete or absent. `backup.toml` is replaced last, and the bytes that it names never
 //! change.
 //! **Invariant**: a restored cluster has every record that was acknowledged before [`BackupSummary::as_of`], unless its
 //! retention has deleted it.
-//! **Invariant** (F46): no service of a restored cluster has read beyond the end of a source.
-//! **Invariant**: a cursor from a backup is not ahead of what its consumer had appended before it committed.
+//! **Invariant** (F46): no service of a restored cluster has read beyond the end of a partition that it reads.
+//! **Invariant**: if a consumer's cursor commit is restored from a backup, so is everything that the consumer appended before
+//! that commit.
 //! **Invariant**: a restored cluster has another cluster id, so its nodes and those of the old one refuse each other.
 //!
 //! `docs/decisions/0014-backups.md` has the reasons, and `docs/internals/disk-format.md` describes the files.

@@ -1,4 +1,7 @@
-//! Applies the logs of a backup to state machines, without a cluster.
+//! Applies the logs of a backup to the state machines of services, without a cluster.
+//!
+//! A purged log begins after a checkpoint, its *base*. Two files may belong to a base: a *table* with the service's state, and
+//! an *archive* with the earlier entries that are still needed.
 use super::{
     BackupError, Progress, damaged, failed,
     file::LogPart,
@@ -66,7 +69,7 @@ impl BackupReplay {
         };
 
         let applied = AppliedState::new(options, Some(machine));
-        // The receiver has no machine, because a refusal of the machine would halt the process.
+        // Receive the base without the state machine: if the machine refused the base there, the process would halt.
         let receiver = Arc::new(AppliedState::new(options, None));
 
         while !has_failed()

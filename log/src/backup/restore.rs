@@ -1,7 +1,11 @@
-//! Writes the data directory of the first node of a new cluster, with the ordinary code for the WAL and checkpoints.
+//! Restores a cluster: writes the data directory of its first node, with the ordinary code for the WAL and checkpoints.
 //!
-//! Each log gets its entries up to the cut, and then a membership with the new node alone. The map also gets the event
-//! `ClusterRestored`. The identity says *joined* only after that, so a node refuses an unfinished directory.
+//! Each log gets its entries up to the *cut*, the point at which all logs fit together (see `cut`), and then a membership with
+//! only the new node. The cluster map also gets the event `ClusterRestored`. The directory is marked as *joined* last, so a
+//! node refuses an unfinished one.
+//!
+//! A *base* is the checkpoint after which a purged log begins; its *archive* has the earlier entries that are still needed. A
+//! *trim* deletes the records below an offset. A *listener* is a partition of a service that reads other partitions.
 use super::{
     BackupError, Progress,
     cut::{Cut, hold_cursors, take_trim},
@@ -54,8 +58,8 @@ pub struct RestoreRequest {
     pub cluster: ClusterId,
     /// Topics to leave out. They are deleted in the new cluster.
     pub without: Vec<String>,
-    /// Ends a log before damage that the source has no intact copy of, with a warning. Otherwise such damage is an error. A
-    /// service whose base is damaged keeps its state, and loses its first events.
+    /// What to do if the source has no intact copy of some data: `true` ends that log before the damage, with a warning, and
+    /// `false` fails the restore. A service whose base is damaged keeps its state, and loses its first events.
     pub truncate_damaged: bool,
     /// The limits of the new node, for the size of its files.
     pub limits: Limits,
@@ -81,7 +85,7 @@ pub struct RestoreSummary {
 }
 
 /// Restores a new cluster with one node. All ids of the old nodes stay used, and all access grants are revoked. The cluster is
-/// [held](crate::Log::is_held).
+/// [held](crate::Log::is_held): services and retention are paused until it is resumed.
 ///
 /// Blocks its thread while it reads files.
 ///
@@ -248,14 +252,14 @@ fn find_logs<'a>(source: &OpenSource, map: &'a Map) -> Result<Vec<FoundLog<'a>>,
 struct Replica {
     name: String,
     source: SourceLog,
-    /// Entries that were read, of which the first one waits.
+    /// Entries that were read but not written yet. The first one waits until the logs that it depends on have advanced.
     waiting: VecDeque<WalEntry>,
     is_complete: bool,
     log: PartitionLog,
     options: FoldOptions,
     /// The state after the written entries, without that of a service.
     applied: Arc<AppliedState>,
-    /// The highest trim that was taken out.
+    /// The highest offset of the trims that were removed from the entries. The restore trims once, at the end.
     trim: Offset,
     /// The damage before which the log was ended.
     damage: Option<String>,
@@ -518,7 +522,8 @@ impl Writer<'_> {
             let commits = replica.missing_commits();
             let commits = commits.chunks(COMMITS_PER_BATCH).map(|commits| seal_cursors(commits, time));
             let batches = [trim].into_iter().chain(commits).chain(events.transpose()?);
-            // The time of these batches is from one clock, so no record may begin to age by it.
+            // Only this machine's clock vouches for the time of these batches. Mark it as unconfirmed, so that retention does
+            // not count the age of records from it.
             let batches = batches.map(|batch| batch.with_time_confirmed(false)).collect();
 
             let no_term_left = || BackupError::Refused(format!("partition {id} has the highest possible term"));
@@ -542,7 +547,7 @@ impl Writer<'_> {
         loop {
             let mut entries = Vec::new();
             while let Some(entry) = replica.replay(&self.cut).map_err(damaged(&replica.source.path))? {
-                // Other nodes may have had other records at the offsets of uncommitted entries.
+                // Only committed records count for the cut: listeners may have read other records at the offsets of uncommitted ones.
                 if entry.id.index < replica.source.committed {
                     self.cut.advance(replica.log.id(), replica.applied.end());
                 }
@@ -605,7 +610,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Refuses a base that is too new for another log. Bases cannot be cut, and only a backup makes sure that they fit.
+    /// Refuses a base that is too new for another log. A log cannot end before its base. A backup chooses bases that fit
+    /// together, but data directories may have any.
     fn check_bases(&self, replicas: &[Replica]) -> Result<(), BackupError> {
         for listener in replicas {
             let mut offsets = listener.applied.source_offsets().into_iter();

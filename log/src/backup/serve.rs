@@ -1,4 +1,6 @@
-//! What a running node does for backups, and what it knows of its restore.
+//! The methods of `Log` for backups and restores. They serve replicas to a backup, and tell readers whether their stored
+//! offsets have survived a restore. They also query and end the *hold*: a restored cluster runs no services and no retention
+//! until it is resumed.
 use crate::{
     cluster::CLUSTER_TOPIC,
     error::LogError,
@@ -127,7 +129,8 @@ impl Log {
     pub fn restore_id(&self) -> Result<u64, LogError> {
         let map = self.controller().map.get();
         let node = self.node();
-        // A restore removes all nodes. So a map that knows this node has all restores.
+        // A restore removes all nodes, so this node was added after the last one. A map that knows this node therefore has all
+        // restores.
         if self.controller().members.has_joined() && !map.nodes.contains_key(&node) && !map.removed.contains_key(&node)
         {
             return Err(LogError::Unavailable(format!("node {node} does not have the cluster map yet")));

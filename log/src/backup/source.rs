@@ -1,4 +1,7 @@
 //! What a restore reads: a backup, or the data directories of stopped nodes.
+//!
+//! A purged log begins after a checkpoint, its *base*, whose *archive* has the earlier entries that are still needed. If the
+//! base or an entry is damaged in one data directory, it is taken from another directory, or a later checkpoint replaces it.
 use super::{
     BackupError, damaged,
     file::{LogChain, LogPart, LogReader},
@@ -49,7 +52,7 @@ pub(super) struct SourceLog {
 }
 
 impl SourceLog {
-    /// Whether this log is known to reach as far as all bases in the source need.
+    /// Whether the last run of a backup copied this log. Then it has all records that the bases of other logs depend on.
     pub(super) fn is_current(&self) -> bool {
         self.cursors_end.is_some() && !self.is_skipped
     }
@@ -345,7 +348,7 @@ impl ReplicaReader {
         let own = node.base_image(id, &self.all);
         let trimmed = node.last_trimmed(id, self.options);
 
-        // Only the result of the map's events is needed.
+        // Nobody needs the old events of the cluster map, so its newest checkpoint can replace all entries that it covers.
         let map = (id == PartitionId::CLUSTER).then(|| node.checkpoints_of(id).next()).flatten();
         let map = map.map(|checkpoint| checkpoint.index);
         let purged_anywhere = self.all.iter().filter_map(|other| Some(other.replica(id)?.purged?.index)).max();
@@ -380,7 +383,8 @@ impl ReplicaReader {
         }
     }
 
-    /// A node with an intact base, whose log meets this one at or after the index `damaged`.
+    /// Finds a node whose base can replace this replica's entries up to the index `damaged`. Its base must be intact, and both
+    /// logs must have the same entry at the later of their two purge points.
     fn find_donor(&self, damaged: u64) -> Option<(Arc<StoppedNode>, Option<BaseImage>)> {
         let OfflinePartition { id, purged, .. } = self.replica;
         self.all.iter().find_map(|other| {
@@ -417,7 +421,7 @@ impl ReplicaReader {
         self.all.iter().find_map(|node| {
             let entry =
                 node.wal.entries(id, index..index + 1, 1).ok()?.pop().filter(|entry| entry.id.index == index)?;
-            // The terms of the entries in a lost file are unknown.
+            // `expected` may be wrong or missing, because the terms of the entries in a lost file are unknown.
             let is_committed = || Some(entry.id) <= node.partition(id).and_then(|found| found.committed);
             (Some(entry.id) == expected || is_committed()).then_some(entry)
         })

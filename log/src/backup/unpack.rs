@@ -1,4 +1,7 @@
-//! Turns an archive back into a log. A restore can end a log at any entry, but it can take a base only as a whole.
+//! Turns an archive back into log entries, so that a restore can end the log before its base.
+//!
+//! The *base* is the checkpoint after which a purged log begins, and can only be restored as a whole. Its *archive* has the
+//! earlier entries that readers or a service still need.
 use crate::{
     id::LogId,
     offline::READ_BYTES,
@@ -41,8 +44,8 @@ impl UnpackedArchive {
     }
 }
 
-/// Converts an archived entry. Records lose their conditions: these held, but they may refer to records or producers from
-/// before the archive.
+/// Converts an archived entry. A batch of records loses its conditions. They held when it was first applied, but could fail
+/// now, because they may refer to records or producers from before the archive.
 fn to_log_entry(ArchivedEntry { id, batch, .. }: ArchivedEntry) -> WalEntry {
     let batch = if batch.command_header().is_some() { batch } else { batch.only_records() };
     WalEntry { id, kind: EntryKind::Batch, payload: batch.bytes().clone(), crc: batch.crc() }

@@ -1,4 +1,5 @@
-//! Command batches: what an executor decided in one round.
+//! Command batches and their encoding. A command batch is what a service's executor (the loop at the leader that handles
+//! commands and other inputs) decided in one round. Its *sources* are the partitions whose records the service reads.
 use super::{Batch, BatchHeader, Conditions, Kind, layout, records::check_record};
 use crate::{
     error::LogError,

@@ -1,4 +1,8 @@
-//! The encoding of cursor changes in a batch.
+//! Cursor changes, and their encoding in a batch.
+//!
+//! A *cursor* is a consumer's next offset, stored in the partition's log. Its *fence* is a number that increases when another
+//! consumer takes over, so that commits of the earlier one are refused. The changes that retention makes use the same kind of
+//! batch.
 use super::{Batch, BatchError, BatchHeader, Conditions, Kind, layout};
 use crate::{
     id::Offset,
@@ -21,16 +25,17 @@ const DELETE: u8 = 3;
 const TRIM: u8 = 4;
 const UNCONFIRM: u8 = 5;
 
-/// Identifies a change that a node may send more than once. As for an append, each call begins a new epoch of a producer.
+/// Identifies a change that a node may send more than once, so that it takes effect once. It uses the deduplication of appends:
+/// each call has a new epoch of a producer id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CallStamp {
     pub producer: ProducerId,
     pub epoch: u32,
-    /// The change is refused unless the cursor is at these offsets or between them. Otherwise a later call has moved the
-    /// cursor. A change with a higher fence is never refused for that reason.
+    /// The change is refused if the cursor is outside `at_least..=at_most`, because then a later call has moved the cursor. A
+    /// change with a higher fence is never refused for that reason.
     pub at_least: Offset,
     pub at_most: Offset,
-    /// A commit is refused unless the cursor exists and has its fence.
+    /// If set, a commit is refused unless the cursor exists and has the same fence as the commit.
     pub is_owner: bool,
 }
 
@@ -60,14 +65,15 @@ pub(crate) enum CursorChange {
         name: String,
         stamp: Option<CallStamp>,
     },
-    /// Moves the start of the partition, which has no name: records below the offset cannot be read any more.
+    /// Moves the start of the partition: records below the offset cannot be read any more. It changes no named cursor.
     Trim {
         offset: Offset,
         /// The key index forgets the records below this offset. It differs from `offset` only in a restored log: a
         /// restore takes trims back, but must not change which batches are accepted.
         keys_below: Offset,
     },
-    /// Takes back the confirmation of log times from this one on. Their records age like those of an unconfirmed batch.
+    /// Marks the log times from `from` on as unconfirmed, because the clocks that confirmed them may have been wrong. Retention
+    /// counts the age of their records only from a later time that a majority of the clocks confirms.
     Unconfirm {
         from: Timestamp,
     },

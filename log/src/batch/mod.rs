@@ -1,8 +1,9 @@
 //! Batches: the content of Raft entries, encoded once.
 //!
-//! The leader encodes a batch when it accepts it. The same bytes, with the same checksum, then go to the WAL, to the followers and to
-//! subscribers. The checksum is verified whenever the bytes are received or read from disk. The layout is defined in
-//! [`corduroy_proto::batch`], which clients use, too. Only one kind is defined here, because clients never see it:
+//! The leader encodes a batch when it accepts it. The same bytes, with the same checksum, then go to the WAL, to the followers
+//! and to subscribers. The checksum is verified whenever the bytes are received or read from disk. The layout is defined in
+//! [`corduroy_proto::batch`], which clients use, too. Only the kind that changes cursors (the stored offsets of consumers) is
+//! defined here, because clients never see it:
 //!
 //! ```text
 //! kind 2: for each change of a cursor
@@ -115,8 +116,9 @@ impl Batch {
         Timestamp(self.0.header().time)
     }
 
-    /// Whether a majority of the clocks had not passed the time of the batch when it was proposed. Otherwise the batch may
-    /// be younger than its time says.
+    /// Whether the clocks of a majority of the nodes confirmed, when the batch was proposed, that its log time was not far
+    /// behind the real time. If not, the batch may be younger than its time says, so retention must not count its age from that
+    /// time.
     pub(crate) fn is_time_confirmed(&self) -> bool {
         !self.0.header().is_time_unconfirmed
     }

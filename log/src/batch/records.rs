@@ -48,9 +48,9 @@ impl EncodedRecords {
         self.records
     }
 
-    /// The conditions that another append must have to be joined after this one. An append with a stamp must be followed by
-    /// the producer's next one. `None`: nothing can be joined, because a batch that expects an end or a key is accepted or
-    /// rejected as a whole.
+    /// The conditions that another append must have to be joined after this one. After an append with a producer id and
+    /// sequence number, only the next append of that producer can follow. `None`: nothing can be joined, because a batch that
+    /// expects an end or a key is accepted or rejected as a whole.
     pub(crate) fn next_conditions(&self) -> Option<Conditions> {
         match self.conditions {
             Conditions { end: None, key: None, producer: None } => Some(Conditions::default()),

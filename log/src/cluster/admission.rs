@@ -1,7 +1,8 @@
 //! Admits new nodes to the running cluster, at the member that they ask. The module `join` is the other side.
 //!
-//! The member collects what it knows ([`Facts`]), and [`decide`] decides. Then it appends `NodeJoined` to the cluster
-//! map, which gives the id. The map knows each incarnation once, so a node that asks again gets the same id.
+//! The member collects what it knows ([`Facts`]), and [`decide`] decides. Then it appends `NodeJoined` to the cluster map (the
+//! replicated metadata), and applying that event assigns the id. The map gives each *incarnation*, the random id of a data
+//! directory, only one node id. So a node that asks again gets the same id.
 use super::Controller;
 use crate::{
     address::NodeAddress,
@@ -23,7 +24,7 @@ use corduroy_proto::{
 use futures::future::join_all;
 use std::{collections::BTreeSet, time::Duration};
 
-/// How long nobody may answer at the address of a newcomer. Its name may not be known everywhere yet.
+/// How long the member tries to reach a newcomer at its address. Its DNS name may not resolve everywhere yet.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the connection to a dead machine may look alive.
 const DEAD_CONNECTION: Duration = Duration::from_secs(6);
@@ -147,7 +148,7 @@ impl Controller {
         Ok(Joined { node: id, nodes })
     }
 
-    /// Waits until this node's map has everything that was decided before.
+    /// Waits until this node's map has every change that was committed before this call.
     pub(crate) async fn refresh_map(&self) -> Result<(), LogError> {
         let starting = || LogError::Unavailable("the member that was asked is starting".into());
         let cluster = self.hosted.partition(PartitionId::CLUSTER).ok_or_else(starting)?;
@@ -207,7 +208,7 @@ impl Controller {
         Predecessor { node, is_connected, leaderless }
     }
 
-    /// Whether a node is connected. Waits until the connection to a dead machine would be lost.
+    /// Whether a node stays connected for so long that its machine cannot be dead. Returns `false` as soon as it is disconnected.
     async fn stays_connected(&self, node: NodeId) -> bool {
         let began = Instant::now();
         while node == self.host.node || self.host.peers.is_connected(node) {
@@ -219,7 +220,7 @@ impl Controller {
         false
     }
 
-    /// The partitions with a replica on a node that have no leader.
+    /// Of the partitions with a replica on `node`, those that have no leader.
     async fn leaderless_partitions(&self, node: NodeId) -> Vec<String> {
         let mut hosted = Vec::new();
         for (topic, plan) in &self.map.get().topics {
@@ -263,7 +264,8 @@ impl Controller {
 
     /// Adds a node to the cluster map.
     async fn add(&self, newcomer: NodeRegistered, replaces: Option<NodeId>) -> Result<(), LogError> {
-        // Configured nodes that have never started are not in the map, and newcomers have no other list.
+        // Configured nodes that have never started are not in the map, and a newcomer has no configured list of nodes. So register
+        // them first.
         let members = self.members.all();
         let known: BTreeSet<NodeId> = self.map.get().nodes.keys().copied().collect();
         for member in members.iter().filter(|member| !known.contains(&member.id)) {

@@ -1,9 +1,10 @@
-//! Appends and cursor calls on any node: they are sent to the leader, and repeated until it answers.
+//! Sends appends and cursor calls (reads and changes of consumer offsets) from any node to the leader of their partition, and
+//! repeats them until it answers.
 //!
-//! While an append is in progress it has a producer id of its own, and it is the first append of a new epoch. So the
-//! partition recognizes repeated attempts, and concurrent appends need no order. An append that is given up is fenced
-//! by the next one with the same id. Ids are reused, because a partition remembers each of them for a day. Commits and
-//! deletions of cursors take their identity from the same ids.
+//! Each append leases a producer id from a pool, and uses it with a new epoch and sequence number 0; the three are its *stamp*. So
+//! the partition recognizes repeated attempts, and concurrent appends need no order. If an append is given up, the higher epoch of
+//! the next one with the same id fences it. Ids are reused, because a partition remembers each of them for a day. Commits and
+//! deletions of cursors lease their stamps from the same pool.
 mod cursors;
 mod outcome;
 
@@ -37,10 +38,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Appends to one partition that may be in progress on a node. Further ones wait. Each needs a producer id, and a
 /// partition remembers a limited number of those.
 const MAX_APPENDS: usize = 256;
-/// An attempt without an answer is given up after this part of the timeout: the leader may be cut off.
+/// An attempt without an answer is given up after the timeout divided by this number: the leader may be cut off.
 const ATTEMPTS: u32 = 10;
-/// For this long after a change has begun, the state that the leader reports counts as the state at its beginning. This node's own
-/// copy may be behind. The time allows for a slow network.
+/// A change of a cursor or a topic may only replace the state from the time when it was requested. This node's copy of that state
+/// may be behind, so the change may use the leader's state instead, if it learns of it within this time. A later answer could
+/// include a newer change, which must not be undone. The value allows for a slow network.
 pub(super) const LOOKUP_TIME: Duration = Duration::from_secs(1);
 
 /// Appends to partitions at their leaders, for the application and for changes of the cluster map.

@@ -4,7 +4,8 @@
 //! would wait for each other.
 //!
 //! **Invariant**: leadership goes only to a voter that is connected, healthy, responsive and nearly caught up.
-//! Balancing moves it only towards the front of the placement order ([`super::leader_choice`]).
+//! Balancing moves it only towards the front of the *placement order*, the list of a partition's replicas with the preferred leader
+//! first ([`super::leader_choice`]).
 use super::{
     HostedPartitions,
     leader_choice::{Candidate, Stability, preferred_leader, successor},
@@ -57,7 +58,7 @@ impl LeadershipBalancer {
             world::sleep(BALANCE_INTERVAL).await;
             let now = began.elapsed();
 
-            // A node behind a broken link gets no leadership back.
+            // A node that is reached only through a third node (a detour) gets no leadership back.
             let detours = self.peers.router().detours();
             for (node, healthy) in self.vitals.peers_health() {
                 stability.entry(node).or_default().observe(healthy && !detours.contains_key(&node), now);

@@ -1,11 +1,12 @@
-//! Makes this node match the cluster map.
+//! Makes this node match the cluster map: the replicated metadata, built from the events in the partition `_cluster/0`.
 //!
 //! The node joins (once in its life), opens `_cluster/0`, registers its addresses, then opens and closes partitions as
 //! topics are created and deleted, and as replicas move. This runs until the log is closed. `/readyz` shows the current
 //! step.
 //!
-//! **Invariant**: only the founders of a Raft group start it, all with the same members. Any other node waits until the
-//! group adds it: a second group that it started by itself would have another first entry with the same log id.
+//! **Invariant**: only the *founders* of a Raft group (the nodes with a replica when it was created) initialize it, all with the
+//! same members. Any other node waits until the group adds it: a second group that it started by itself would have another first
+//! entry with the same log id.
 use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members, voters::MAX_VOTERS};
 use crate::{
     address::NodeAddress,
@@ -92,10 +93,11 @@ struct Plan {
     /// The nodes that may start its Raft group.
     founders: Vec<NodeId>,
     options: FoldOptions,
-    /// The partition belongs to a service, so it needs a machine.
+    /// The partition belongs to a service, so it needs the service's state machine.
     is_of_service: bool,
     deployment: Deployment,
-    /// The term from which this node goes on without the other replicas, which are lost.
+    /// Set if an operator has *forced* the partition to continue on this node alone, because its other replicas are lost: the term
+    /// in which this node makes itself the only member.
     forced_term: Option<Term>,
 }
 
@@ -142,8 +144,8 @@ impl Controller {
         *self.step.lock().expect("copying does not panic")
     }
 
-    /// Checks that this node follows the cluster map, so that a topic which it lacks does not exist. The map must not be
-    /// locked.
+    /// Checks that this node receives the changes of the cluster map. Only then can it tell that a topic which is missing in its
+    /// map does not exist. The caller must not hold the lock on the map.
     pub(crate) fn check_follows_map(&self) -> Result<(), LogError> {
         let follows = |cluster: Partition| cluster.leader_term().is_some() || cluster.follows_leader();
         if self.step() == RUNNING && self.hosted.partition(PartitionId::CLUSTER).is_some_and(follows) {
@@ -177,7 +179,8 @@ impl Controller {
         self.damaged.lock().expect("bookkeeping does not panic")
     }
 
-    /// Resolves when a damaged partition may open, because more than `resolved` damaged entries are resolved.
+    /// Resolves when it is worth trying to open the damaged partitions again: the WAL's count of resolved damage has passed
+    /// `resolved`.
     async fn repaired(&self, resolved: u64) {
         loop {
             let changed = self.host.wal.damage().changed();
@@ -228,8 +231,8 @@ impl Controller {
             self.update_members();
             self.map.get().check_protocol(self.protocol).map_err(|error| Halt::UnknownEntry(error.to_string()))?;
             if self.is_downgraded() {
-                // Wait until the map has this build's registration. A version raised before that may be unknown to this
-                // build.
+                // Wait until the map has this older build's registration. Until then the cluster may still raise its protocol to a
+                // version that this build does not know.
                 continue;
             }
 
@@ -357,7 +360,7 @@ impl Controller {
             let resolved = damage.resolved();
             match self.open(id, plan, machine).await {
                 Ok(()) => opened = true,
-                // Other nodes may have the same damage, so they cannot all halt (P5).
+                // Other nodes may have the same damage, and if all halted, the cluster would stop. So only this partition stops (P5).
                 Err(Halt::Corrupt(why)) if damage.has_payload_of(id) || damage.resolved() > resolved => {
                     tracing::error!(
                         partition = name,
@@ -382,13 +385,14 @@ impl Controller {
         self.host.peers.announce(self.host.vitals.own_condition());
     }
 
-    /// Removes partitions from the views that are not `here`: they were deleted or have moved away. A map that ends
-    /// before `next` does not know later topics, so their partitions stay.
+    /// Removes the partitions that are not in `here` from the views (the local indexes): they were deleted or have moved away.
+    /// Topics with an id above `next` are kept. An id follows from the offset of the topic's creation, so this map does not know
+    /// them yet.
     fn forget_views(&self, next: Offset, here: BTreeSet<PartitionId>) {
         self.host.views.forget(move |id| id.topic() != 0 && u64::from(id.topic()) <= next && !here.contains(&id));
     }
 
-    /// The term in which this node has yet to make itself the only member of a partition.
+    /// The term in which this node must make itself the only member of a forced partition. `None`: it is not forced, or that is done.
     fn pending_force(&self, id: PartitionId, plan: &Plan) -> Option<Term> {
         let term = plan.forced_term?;
         let log = self.host.wal.partition(id);
@@ -433,7 +437,7 @@ impl Controller {
         }
     }
 
-    /// Whether the map has this node with a later version than this build knows.
+    /// Whether the map has this node with a later protocol version than this build knows.
     fn is_downgraded(&self) -> bool {
         self.map.get().nodes.get(&self.host.node).is_some_and(|node| node.protocol > self.protocol)
     }
@@ -462,8 +466,9 @@ impl Controller {
         loop {
             let found = self.map.wait(|map| self.is_registered(map).then_some(()));
             if world::timeout(pause, found).await.is_ok() {
-                // Otherwise an older build that starts after a crash would find its own old registration, and would be ready while
-                // the registration of this build still counts.
+                // Record on disk that this registration is committed. Otherwise an older build that starts here after a crash would
+                // recover a map with its own old registration. It would become ready, while the other nodes still assume that this
+                // node reads the newer event format.
                 if self.builds.iter().any(|build| build.event_format > 1) {
                     self.host.wal.write_committed_positions();
                 }

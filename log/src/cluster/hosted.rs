@@ -1,4 +1,4 @@
-//! The partitions that run on this node.
+//! The partitions that run on this node. Each is *quiet* (idle, with heartbeats that bypass Raft: see `partition::quiet`) or *awake*.
 use crate::{
     id::{NodeId, PartitionId},
     partition::Partition,
@@ -44,12 +44,14 @@ impl HostedPartitions {
         self.quiet.awake().into_iter().filter_map(|id| self.partition(id)).collect()
     }
 
-    /// The partitions that a background task looks at in a round: those that are awake, and the others in turns.
+    /// The partitions that a background task looks at in a round: all that are awake, and a share of the quiet ones that rotates
+    /// with `round`.
     pub(crate) fn due(&self, round: usize) -> Vec<Partition> {
         self.quiet.due(round).into_iter().filter_map(|id| self.partition(id)).collect()
     }
 
-    /// Handles the heartbeat of the quiet groups of a leader. Returns those that cannot be quiet here.
+    /// Handles the heartbeat in which a leader lists its quiet groups. Returns those that cannot be quiet here. `patience`: the
+    /// extra time that is allowed because that node is slow.
     pub(crate) fn follow_quietly(
         &self,
         leader: NodeId,

@@ -12,7 +12,7 @@ const MAX_LAG: u64 = 64;
 /// How long a node must have been healthy before it gets leadership back. Doubles each time it fails early.
 const MIN_STABLE: Duration = Duration::from_secs(5);
 const MAX_STABLE: Duration = Duration::from_secs(600);
-/// A node that stays healthy for this many times its required period starts with `MIN_STABLE` again.
+/// If a node stays healthy for this many times its required period, that period is reset to `MIN_STABLE`.
 const RESET_FACTOR: u32 = 8;
 
 /// A replica that could lead, as the current leader sees it.

@@ -14,13 +14,13 @@ const PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_mi
 #[derive(Debug)]
 pub struct LeaderSearch {
     failures: usize,
-    /// Number of attempts that went to the replicas in turn.
+    /// Number of attempts whose node was chosen round-robin, and not as a known leader.
     turns: usize,
     backoff: Backoff,
     hint: Option<NodeId>,
-    /// The node that was selected last, before the last round.
+    /// The node that `next_node` returned last.
     last: Option<NodeId>,
-    /// The nodes that were called in the last round.
+    /// The nodes that `next_of_last_round` has returned since then.
     last_round: Vec<NodeId>,
     doubt: Option<String>,
 }
@@ -45,9 +45,9 @@ impl LeaderSearch {
         self.last
     }
 
-    /// The node to call next before the caller gives up. The last round calls each replica once, because an attempt may
-    /// take so long that there is a new leader by then. It skips the node that was called just before, unless another
-    /// one names it as the leader. `None`: the round is over.
+    /// The next node of the *last round*, in which the caller tries each replica once before it gives up. The previous attempt may
+    /// have taken so long that there is a new leader by now. The round skips the node that was called just before, unless another one
+    /// names it as the leader. `None`: the round is over.
     pub fn next_of_last_round(&mut self, replicas: &[NodeId]) -> Option<NodeId> {
         let hint = self.hint.take().filter(|node| !self.last_round.contains(node));
         let is_next = |node: &&NodeId| Some(**node) != self.last && !self.last_round.contains(node);

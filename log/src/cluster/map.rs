@@ -1,4 +1,8 @@
-//! The cluster map, built from the records of `_cluster/0`.
+//! The cluster map: the nodes, topics, places of replicas and access grants. Every node builds it from the events in the partition
+//! `_cluster/0`.
+//!
+//! An *incarnation* is the random id of a node's data directory. The *plan* of a partition says where its replicas are and where
+//! they should be. To *force* a partition is to continue it on one node after its majority is lost.
 use super::{REPLICATION, runs_service};
 use crate::{
     access::AccessGrants,
@@ -63,7 +67,8 @@ pub(crate) struct Map {
     pub joined: BTreeSet<NodeId>,
     /// Each time that the cluster was restored from another one, oldest first.
     pub restores: Vec<pb::ClusterRestored>,
-    /// The cluster was restored, and no operator has resumed it since.
+    /// The cluster is *held*: it was restored from a backup, and no operator has resumed it since. Until then no retention deletes
+    /// records, and services execute nothing.
     pub is_held: bool,
     /// When the last hold ended. 0: none has.
     pub resumed_at: Timestamp,
@@ -137,7 +142,7 @@ impl Map {
         }
     }
 
-    /// Replaces all nodes by the first one of a new cluster.
+    /// Applies a restore from a backup: all old nodes count as removed, and the first node of the new cluster gets every partition.
     fn restore(&mut self, restored: pb::ClusterRestored, offset: Offset) {
         for (id, old) in std::mem::take(&mut self.nodes) {
             self.removed.insert(id, Timestamp(restored.time));
@@ -154,7 +159,7 @@ impl Map {
 
         self.departing.clear();
         self.joined.clear();
-        // The backup lacks later revocations.
+        // Revoke all grants, because the backup may have some that were revoked after it was taken.
         self.access.revoke_for_restore();
         self.restores.push(restored);
         self.is_held = true;
@@ -266,14 +271,14 @@ impl Map {
         partitions.filter(|plan| plan.replicas.contains(&node)).count() as u32
     }
 
-    /// Whether no partition may have a replica on the node.
+    /// Whether the node is certain to have no replica: it is not among the hosts of any partition.
     pub(crate) fn is_unused(&self, node: NodeId) -> bool {
         let mut partitions = self.topics.values().flat_map(|topic| &topic.partitions);
         !partitions.any(|plan| plan.hosts.contains(&node))
     }
 
-    /// Whether a member may vote in `_cluster/0`. A member that no partition needs any more does not: it would count for the
-    /// majority that has to remove it.
+    /// Whether a member may vote in `_cluster/0`. A replaced member may not, and neither may a leaving one without replicas.
+    /// Otherwise the majority that commits its removal could depend on it.
     pub(crate) fn is_active(&self, member: NodeId) -> bool {
         match self.departing.get(&member) {
             None => true,
@@ -329,8 +334,8 @@ impl Map {
         nodes.iter().map(|node| self.zone_peers(*node, nodes)).sum::<usize>() / 2
     }
 
-    /// Number of replicas that a partition should have, given its current `replicas`. The default grows with the number of
-    /// nodes, and shrinks only if a node departs and no other node may take its place.
+    /// Number of replicas that a partition should have, given its current `replicas`. If the topic sets no replication, the number
+    /// grows with the cluster up to `REPLICATION`. It shrinks only if a node departs and no other node may take its place.
     pub(crate) fn wanted_replicas(&self, topic: &TopicPlan, replicas: &[NodeId]) -> usize {
         let hosts = self.nodes.keys().filter(|node| self.may_host(topic, **node));
         if topic.replication > 0 {

@@ -1,4 +1,5 @@
-//! The nodes of the cluster, from all that this node knows about them.
+//! The members of the cluster and their addresses, merged from the cluster map (the replicated metadata), this node's
+//! configuration, and the answer that it got when it joined.
 use super::{ClusterMap, Departure, Map};
 use crate::{address::NodeAddress, config::Config, id::NodeId, peer::MemberList};
 use corduroy_proto::Timestamp;
@@ -11,10 +12,10 @@ use std::{
 /// request to join. The map alone is not enough, because it is empty until the node has read `_cluster/0` from the
 /// others.
 ///
-/// Methods without a map as argument lock it. Use the others where it is locked already, as in [`ClusterMap::wait`].
+/// Methods without a `map` argument lock the map. Use those with one where it is locked already, as in [`ClusterMap::wait`].
 pub(crate) struct Members {
     map: Arc<ClusterMap>,
-    /// Addresses from the configuration. They make no node a member.
+    /// Addresses from the configuration. Being listed here does not make a node a member.
     configured: Vec<NodeAddress>,
     /// The configured nodes that are members, ascending.
     listed: Vec<NodeId>,
@@ -24,9 +25,9 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// `met`: the nodes that this one has ever met; `None` until it is part of the cluster. Each first node of a cluster
-    /// meets all others before that. So a configured node that it has not met was added to the list later, and is a
-    /// member only if the map says so.
+    /// `met`: the nodes with which this one has ever done a handshake; `None` until this node is part of the cluster. The founding
+    /// nodes of a cluster all meet each other before they become part of it. So a configured node that is not in `met` was added to
+    /// the configuration later, and is a member only if the map says so.
     pub(crate) fn new(config: &Config, met: Option<&[NodeId]>, map: Arc<ClusterMap>) -> Arc<Self> {
         let is_member = |node: &NodeId| *node == config.node || met.is_none_or(|met| met.contains(node));
         let mut listed: Vec<NodeId> = config.nodes.iter().map(|node| node.id).filter(is_member).collect();

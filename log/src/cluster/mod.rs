@@ -1,4 +1,4 @@
-//! The cluster map and what is derived from it.
+//! The cluster map (the replicated metadata: members, topics, places of replicas and access), and the tasks that act on it.
 //!
 //! ```text
 //!   create_topic ──▶ leader of _cluster/0 ──▶ its log ──▶ apply on every node ──▶ Map ──▶ Controller: opens partitions
@@ -9,7 +9,7 @@
 //! map.
 //!
 //! The map says who is a member and where replicas should be. The leader of `_cluster/0` decides it, and the leader of
-//! each partition brings its Raft group there:
+//! each partition changes the members of its Raft group to match:
 //!
 //! ```text
 //!   join, remove, alter ──▶ Map ──▶ Planner, at the leader of _cluster/0 ──▶ the target of a partition ──▶ Map
@@ -17,7 +17,7 @@
 //!                            └── the target is reached ◀── Mover, at the leader of the partition ◀──────────┘
 //! ```
 //!
-//! Nothing else is remembered, so a crash at any point changes nothing: the next leader compares the map with the
+//! Nothing else is remembered, so a crash at any point does no harm: the next leader compares the map with the
 //! group, and takes the next step.
 //!
 //! - [`placement`] chooses the nodes and the preferred leader of each partition when its topic is created.

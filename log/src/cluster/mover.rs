@@ -1,7 +1,8 @@
-//! Brings the Raft groups that this node leads to the members that the cluster map plans.
+//! Moves replicas: changes the members of the Raft groups that this node leads until they match the plan in the cluster map (the
+//! replicated metadata).
 //!
 //! [`next_step`] decides, from the group and the plan alone. So nothing has to be remembered: after a crash the next
-//! leader continues. `_cluster/0` has no plan in the map; [`next_voters`] says who votes in it, and the others follow.
+//! leader continues. `_cluster/0` has no plan in the map; [`next_voters`] says who votes in it, and the other members are learners.
 use super::{
     Controller,
     voters::{Absences, next_voters},
@@ -50,7 +51,7 @@ pub struct Move {
 
 /// Pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The pause for [`QUICK_ROUNDS`] rounds after a step has succeeded, because the next step may be possible soon.
+/// The shorter pause that is used for [`QUICK_ROUNDS`] rounds after a step has succeeded, because the next step may be possible soon.
 const QUICK_INTERVAL: Duration = Duration::from_millis(50);
 const QUICK_ROUNDS: u32 = 10;
 /// Pause before a transfer of leadership that did not succeed is tried again.
@@ -144,7 +145,7 @@ impl Mover {
                 continue;
             }
 
-            // Every round looks at the partitions that are awake, so the move continues.
+            // Idle (quiet) partitions are only looked at in some rounds. Keep this one awake, so that the move continues in the next.
             partition.wake();
             let Some(view) = self.view(&partition, plan) else { continue };
             let step = match is_map_current {
@@ -173,7 +174,8 @@ impl Mover {
         steps
     }
 
-    /// The plans of these partitions, from one version of the map. The order that a partition knows may be older.
+    /// The plans of these partitions, from one version of the map. The list of replicas that a `Partition` stores may be older, so
+    /// it is not used.
     fn targets<'a>(&self, partitions: impl Iterator<Item = &'a Partition>) -> BTreeMap<PartitionId, Target> {
         let Controller { hosted, map, members, .. } = &*self.controller;
         let voters = hosted.partition(PartitionId::CLUSTER).map(|cluster| cluster.membership().voters);
@@ -218,7 +220,7 @@ impl Mover {
         Some(since.iter().map(|(node, since)| (*node, since.elapsed())).collect())
     }
 
-    /// Drops the steps that come from an old map.
+    /// Brings the map up to date, and drops the steps whose plan has changed.
     async fn still_planned(&self, steps: Vec<PossibleStep>) -> Vec<PossibleStep> {
         if steps.is_empty() {
             return steps;
@@ -292,7 +294,7 @@ async fn report(
     reached: &GroupMembership,
     version: Offset,
 ) -> Result<(), String> {
-    // Another node may lead meanwhile and have changed the members. The read waits until its entries are here.
+    // Another node may have become leader and changed the members. A linearizable read waits until this node has those entries.
     partition.offsets(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
     if partition.membership() != *reached {
         return Err("the members have changed meanwhile".into());

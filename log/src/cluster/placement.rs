@@ -1,11 +1,12 @@
 //! Chooses the replicas and the preferred leader of each partition. Pure functions.
 //!
 //! Every partition ranks the nodes by its own hash (rendezvous hashing) and uses the highest-ranked ones. When a node
-//! is added, it takes its share of the partitions placed later, and nothing else changes. One replica is the preferred
-//! leader; the numbers per node differ by at most one. If ranking alone leaves a node too few partitions to lead, it
-//! replaces a lower-ranked replica in as few of them as necessary.
+//! is added, it takes its share of the partitions placed later, and nothing else changes. One replica of each partition is its
+//! preferred leader, chosen so that the numbers of partitions that the nodes lead differ by at most one. If a node has too few
+//! replicas for that, it replaces another replica in as few partitions as necessary.
 //!
-//! Zones come before ranks: a partition gets a second replica in a zone only after it has one in each.
+//! Zones (groups of nodes that may fail together) take precedence over ranks: a partition gets a second replica in a zone only
+//! after it has one in each.
 //!
 //! The other replicas are listed in the order in which they should succeed the leader. This order is spread as well, so
 //! the partitions of a lost node are taken over evenly by the others.
@@ -43,7 +44,8 @@ pub(crate) fn check_topic(new: &NewTopic, partition_limit: u32) -> Result<(), Lo
     }
 }
 
-/// Whether a node has registered that it runs a service. A placeholder for a node that has never started has not.
+/// Whether a node has registered that it runs a service. `false` for a node that has never started: its registration is a
+/// placeholder, with an empty incarnation (the id of its data directory).
 pub(crate) fn runs_service(node: &NodeRegistered, service: &str) -> bool {
     !node.incarnation.is_empty() && node.services.iter().any(|name| name == service)
 }
@@ -146,7 +148,8 @@ struct Handover {
 }
 
 impl LeaderAssignment<'_> {
-    /// Chooses a leader for each set, so that the numbers per node differ by at most one. Changes sets if necessary.
+    /// Chooses a leader for each set of replicas, so that the numbers of leaderships per node differ by at most one. Changes sets
+    /// if necessary.
     fn choose(nodes: &[NodeId], ranked: &[Vec<NodeId>], sets: &mut [Vec<NodeId>], map: &Map) -> Vec<NodeId> {
         let mut led: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
         let mut leaders = Vec::with_capacity(sets.len());

@@ -1,7 +1,8 @@
 //! Plans where the replicas of all partitions should be. The leader of `_cluster/0` does so for the whole cluster.
 //!
-//! [`layout`] decides, from the map and the state of the nodes alone. So nothing has to be remembered: a new leader
-//! continues where the last one stopped. The leader of each partition then moves its replicas ([`super::mover`]).
+//! [`layout`] decides, from the cluster map (the replicated metadata in `_cluster/0`) and the state of the nodes alone. So nothing
+//! has to be remembered: a new leader continues where the last one stopped. The leader of each partition then moves its replicas
+//! ([`super::mover`]).
 use super::{Controller, Map};
 use crate::{
     cluster::Move,
@@ -21,7 +22,7 @@ mod layout;
 /// Pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Makes the plans, and removes nodes that nobody needs any more.
+/// Makes the plans, and removes departing nodes once they have neither a replica nor a vote.
 pub(crate) struct Planner {
     controller: Arc<Controller>,
 }
@@ -36,7 +37,7 @@ impl Planner {
         loop {
             world::sleep(INTERVAL).await;
             let cluster = self.controller.hosted.partition(PartitionId::CLUSTER);
-            // With a term, the map has all changes of earlier leaders.
+            // Once `leader_term` is set, this node has applied all changes of earlier leaders.
             if let Some(cluster) = cluster.filter(|cluster| cluster.leader_term().is_some())
                 && let Err(error) = self.act(&cluster).await
             {
@@ -56,7 +57,7 @@ impl Planner {
 
         let unused = unused_nodes(&self.controller.map.get());
         for id in unused {
-            // While the node votes, it may count for the majority that has to remove it.
+            // Wait until the node has lost its vote. Otherwise the majority that commits its removal could depend on it.
             if is_without_vote(&cluster.membership(), id) {
                 tracing::info!(node = id, "removing a node that has no partition any more");
                 let time = self.controller.host.env.clock.now().0;

@@ -1,4 +1,5 @@
-//! Whether an operator may remove a node from the cluster, or keep it after all. Pure functions.
+//! Whether an operator may remove a node from the cluster, or keep it after all, and what the forced removal of a lost node would
+//! cost. Pure functions of the cluster map (the replicated metadata).
 use super::{Departure, Map, PartitionPlan, TopicPlan};
 use crate::{
     error::LogError,
@@ -78,8 +79,8 @@ fn check_topics(map: &Map, others: &[NodeId], node: NodeId) -> Result<(), LogErr
     Err(LogError::Invalid(format!("node {node} cannot be removed: {}. {START_ANOTHER}{or}", reasons.join(". "))))
 }
 
-/// Number of replicas that must be possible after a removal. With the default number of replicas, these are as many as
-/// now. Only two may become one, because neither number tolerates the loss of a node.
+/// Number of replicas that must be possible after a removal. A topic without a configured replication must keep as many as it has
+/// now. The exception is that two may become one, because neither number tolerates the loss of a node.
 fn needed_replicas(topic: &TopicPlan) -> usize {
     let now = topic.partitions.iter().map(|plan| plan.replicas.len()).max().unwrap_or_default();
     match topic.replication as usize {
@@ -129,9 +130,9 @@ enum Loss {
     All,
 }
 
-/// Checks a partition that was moving to a lost node. It is lost if that node had got a vote that the majority needs. Only the
-/// replicas know their voters, so the replica with the latest entry decides. That replica has all committed entries, unless the
-/// lost node could commit alone.
+/// Checks a partition that was moving to a lost node. The partition is lost if that node had already become a voter, and there is
+/// no majority without it. The map does not know the current voters, so the answer of the replica with the latest entry is used.
+/// That replica has all committed entries, unless the lost node could commit alone.
 pub(crate) fn lost_in_move(
     partition: (PartitionId, &str, &PartitionPlan),
     replicas: &[(NodeId, WithoutNode)],

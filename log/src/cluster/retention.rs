@@ -1,13 +1,18 @@
 //! Frees disk space, once a second.
 //!
-//! - Leaders trim their partitions as far as the retention of the topic allows, but never beyond what a listening
-//!   service has read (R39). A replica on a low disk does not wait for its leader. Nothing is trimmed while the cluster is held.
-//! - Every replica purges the entries that nobody can read, and compacts a log that is mostly bookkeeping. `partition::retention`
-//!   has these steps.
+//! To *trim* is to raise the start offset of a partition, to *purge* is to drop entries from a replica's Raft log, and to *erase*
+//! is to remove their bytes from the disk. The *map* is the cluster's replicated metadata. A cluster is *held* from a restore until
+//! an operator resumes it.
+//!
+//! - Leaders trim their partitions as far as the retention of the topic allows, but never beyond what a *listener*, a service that
+//!   consumes the topic, has read (R39). A replica that is short of disk space trims without waiting for its leader. Nothing is
+//!   trimmed while the cluster is held.
+//! - Every replica purges the entries that nobody can read, and compacts a log that consists mostly of entries without records.
+//!   `partition::retention` has these steps.
 //! - Replicas of deleted topics, and replicas that have moved away, lose their logs and checkpoints.
 //!
-//! **Invariant**: nothing is deleted because of an old map. After a restart the map may lack that a retention was
-//! removed, or that a replica has come back.
+//! **Invariant**: nothing is deleted because of an old map. After a restart the map may not show yet that a retention was removed,
+//! or that a replica was moved back to this node.
 use super::{CLUSTER_TOPIC, Controller, TopicPlan};
 use crate::{
     error::LogError,
@@ -32,17 +37,18 @@ use std::{
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for asking a replica of a service how far it has read.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// `_cluster/0` keeps its events for this many checkpoint intervals, which is an hour by default. The map has all that
-/// nodes need of them.
+/// `_cluster/0` keeps its events for this many checkpoint intervals, which is an hour by default. Nodes need no older events,
+/// because a checkpoint has the whole map.
 const CLUSTER_RETENTION: u32 = 6;
-/// Trimmed records of a retention by time wait this long to be purged, and again to leave the disk, so that many share the
-/// cost. At most a quarter of the checkpoint interval.
+/// With a retention by time, trimmed records may wait this long to be purged, and as long again to be erased, so that both are done
+/// in bulk. If a quarter of the checkpoint interval is shorter, that is used.
 const ERASE_PAUSE: Duration = Duration::from_secs(150);
-/// The files of trimmed records may stay for a further fraction of the retention: one part in this many. By then the other
-/// partitions of the topic have trimmed their records in these files, too, so nothing needs a copy. Together with the steps of
-/// the trims, the delay is less than a tenth of the retention.
+/// Files with trimmed records may stay on disk for a further time: the retention divided by this number. By then the other
+/// partitions of the topic have trimmed their records in these files, too, so the files can be deleted without copying live records
+/// out of them. Together with the granularity of trims, the delay is less than a tenth of the retention.
 const ERASE_SHARE: u32 = 20;
-/// Segments that slow backups and replicas may hold back on a node, beyond the share of each partition.
+/// Slow backups and lagging replicas delay purges. This is how much log they may hold back on a node, in WAL segments, in addition
+/// to the allowance of each partition.
 const HELD_SEGMENTS: u64 = 1;
 
 /// Frees disk space.
@@ -72,7 +78,8 @@ impl RetentionTask {
 
     /// Trims the expired records of a partition, and records why the trim is delayed, if it is.
     async fn apply_retention(&self, partition: Partition, retention: Retention) {
-        // A restored cluster begins with one node, whose clock no other node checks.
+        // Records age only from a time that a majority of the clocks has confirmed. No time is confirmed during a hold: a restored
+        // cluster begins with one node, whose clock no other node checks.
         if !self.controller.map.get().is_held {
             partition.correct_times().await;
         }
@@ -133,7 +140,7 @@ impl RetentionTask {
     /// The retention by time that sets the deadline for erasing the deleted records of a partition. `None`: there is no deadline.
     fn erase_age(&self, id: PartitionId, retentions: &BTreeMap<u32, Retention>) -> Option<Duration> {
         match retentions.get(&id.topic()) {
-            // The events of the cluster map have no deadline, or no node would ever be idle.
+            // The events of the cluster map have no deadline. Otherwise erasing them would keep even an idle node busy.
             _ if id == PartitionId::CLUSTER => None,
             // The retention that has deleted the records is not known any more, and may have been short.
             None => Some(Duration::ZERO),
@@ -144,7 +151,7 @@ impl RetentionTask {
         }
     }
 
-    /// The retention of a partition, by the id of its topic.
+    /// For each topic id, the retention that applies to each of its partitions.
     fn retentions(&self) -> BTreeMap<u32, Retention> {
         let age = self.controller.host.timing.checkpoint_interval.saturating_mul(CLUSTER_RETENTION);
         let cluster = (PartitionId::CLUSTER.topic(), Retention { age: Some(age), bytes: None });
@@ -232,8 +239,8 @@ fn partition_retention(topic: &TopicPlan) -> Retention {
 }
 
 impl Controller {
-    /// The lowest offset up to which a partition of a service has read a source, and the name of that partition. `None`: no
-    /// service listens.
+    /// Asks every partition of every service how far it has read the partition in `request`. Returns the lowest offset, and the
+    /// name of the partition that gave it. `None`: no service listens.
     pub(crate) async fn slowest_listener(
         &self,
         request: pb::SourceOffsetRequest,
@@ -251,7 +258,7 @@ impl Controller {
     }
 
     /// Asks a partition of a service how far it has read, and returns the offset with `name`. Any replica that runs the service
-    /// will do, because its answer can only be too low.
+    /// will do, because a lagging one answers too low, which only delays a trim.
     async fn ask_listener(
         &self,
         name: String,

@@ -1,4 +1,5 @@
-//! Changes to the cluster map, from any node.
+//! Creates, alters and deletes topics, from any node. Each change is an event in `_cluster/0`, the partition from which every node
+//! builds the cluster map (its metadata). `propose` appends such events, also for all other changes of the map.
 use super::{
     CLUSTER_TOPIC, Candidates, Controller, Map, NamedPartition, TopicPlan, appender::LOOKUP_TIME, candidates,
     check_topic, place,
@@ -39,7 +40,7 @@ impl Controller {
     pub(crate) async fn create_topic(&self, new: NewTopic) -> Result<Topic, LogError> {
         check_topic(&new, self.host.limits.partitions)?;
         check_retention(new.retention)?;
-        // If the topic seems to exist, another node may have deleted it.
+        // If the topic seems to exist, this node's map may be behind a deletion.
         if self.topic_id(&new.name).is_ok() {
             self.refresh_map_in_time().await?;
         }
@@ -55,7 +56,8 @@ impl Controller {
 
         let is_running = |node: &NodeId| *node == self.host.node || self.host.peers.is_connected(*node);
         let running: Vec<NodeId> = nodes.iter().copied().filter(is_running).collect();
-        // A partition with a minority on the nodes that are down works at once, and need not move when they are back.
+        // Nodes that are down get replicas too, unless a partition could lack a majority because of them. Such a partition works at
+        // once, and need not move when the nodes are back.
         let may_lack_majority = 2 * (nodes.len() - running.len()) >= replicas as usize;
         let nodes = if may_lack_majority && running.len() >= replicas as usize { running } else { nodes };
 
@@ -143,7 +145,8 @@ impl Controller {
     pub(crate) async fn delete_topic(&self, name: &str) -> Result<(), LogError> {
         let topic_id = self.topic_id(name)?;
 
-        // A deletion must not wait for a link to heal. Its sender may have given up, and used the topic at another node.
+        // Fail fast if this node is cut off. Otherwise the deletion could take effect much later, when its sender has given up and
+        // uses the topic again through another node.
         self.refresh_map_in_time().await?;
         if self.topic_id(name)? != topic_id {
             return Err(LogError::Invalid(format!(
@@ -157,7 +160,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Makes sure that the map has all earlier changes. Does not wait for a link to heal.
+    /// Makes sure that the map has all earlier changes. Fails after `LOOKUP_TIME`, instead of waiting for a broken link to heal.
     async fn refresh_map_in_time(&self) -> Result<(), LogError> {
         let late = || LogError::Unavailable(format!("no answer within {LOOKUP_TIME:?}"));
         let refreshed = world::timeout(LOOKUP_TIME, Box::pin(self.refresh_map())).await;

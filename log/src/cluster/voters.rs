@@ -1,12 +1,13 @@
-//! Chooses the members that vote in `_cluster/0`. Pure functions; [`super::mover`] acts on them.
+//! Chooses the members that vote in `_cluster/0`, the partition with the cluster's metadata. Pure functions; [`super::mover`] acts
+//! on them.
 //!
 //! In a small cluster all active members vote. In a larger one five do, and the others are learners. One voter at a time is
-//! exchanged for a learner, as long as that lowers the [`Risk`]. So the changes come to an end.
+//! exchanged for a learner, as long as that lowers the [`Risk`]. Since each exchange lowers it, the exchanges cannot go on forever.
 use super::Map;
 use crate::id::NodeId;
 use std::{collections::BTreeMap, time::Duration};
 
-/// Five voters tolerate the loss of two. More would slow down elections and every check of access.
+/// Five voters tolerate the loss of two. More would slow down elections and linearizable reads of the map, which checks of access use.
 pub(super) const MAX_VOTERS: usize = 5;
 /// A voter that is absent for this long is replaced. A restart takes less.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
@@ -20,7 +21,7 @@ struct Risk {
     down: usize,
     departing: usize,
     zone_conflicts: usize,
-    /// Pairs with the same services. One bad deployment can stop both.
+    /// Pairs of voters that run the same services. One bad deployment can stop both.
     service_conflicts: usize,
 }
 

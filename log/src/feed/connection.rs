@@ -1,4 +1,5 @@
-//! Connections to the nodes from which this one subscribes to remote partitions.
+//! The subscribing side of feeds. A *feed* streams the batches of one partition from a replica on another node. All feeds from one
+//! node share a connection.
 use super::WINDOW_BYTES;
 use crate::{
     address::NodeAddress,
@@ -229,7 +230,7 @@ impl Feed {
         self.messages.recv().await
     }
 
-    /// Allows the sender this many more bytes.
+    /// Grants credit: the serving node may send this many more bytes.
     pub(crate) fn grant(&self, bytes: u64) {
         // `Feed::next` reports a lost connection.
         self.connection.outbox.send(Body::FeedCredit(FeedCredit { feed: self.id, bytes }));

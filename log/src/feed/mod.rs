@@ -18,10 +18,10 @@
 //! **Invariant**: a feed has at most `WINDOW_BYTES` of batches plus one message sent but not consumed. The rest stays
 //! in the log.
 //!
-//! A replica that is cut off from its leader or lags is silent, like one of an idle partition. So a subscription that
-//! receives nothing asks the other replicas for their offsets, and moves to one that is ahead.
+//! A replica that lags or is cut off from its leader sends nothing, and so looks like that of an idle partition. So a subscription
+//! that receives nothing asks the other replicas for their offsets, and moves to one that is ahead.
 //!
-//! Not provided: filters, and a choice of the replica. Sagas need all records, and operators place replicas near their
+//! Not provided: filters, and a choice of the replica. Services need all records, and operators place replicas near their
 //! subscribers.
 pub(crate) mod connection;
 

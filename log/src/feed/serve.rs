@@ -1,4 +1,5 @@
-//! The serving side of feeds: one task per feed, which sends as much as the subscriber has granted.
+//! The serving side of feeds. A *feed* streams the batches of a local replica to a subscriber on another node. Each has a task,
+//! which sends only as many bytes as the subscriber has granted as *credit*.
 use super::MESSAGE_BYTES;
 use crate::{
     cluster::HostedPartitions,

@@ -1,5 +1,8 @@
 //! The task that replaces leaders whose process has died.
 //!
+//! A *witness* is a voter that reports the death (`vitals::death_reports`). Each witness runs a *campaign*: it asks for votes after
+//! a delay that depends on its *rank* among the possible successors (`succession`).
+//!
 //! ```text
 //!   link: lost, refused ─▶ Processes ─▶ report to peers ─▶ reports of peers ─▶ a majority of a group's voters agrees
 //!                                                                │
@@ -59,7 +62,7 @@ pub(crate) async fn fail_over(me: NodeId, processes: Arc<Processes>, peers: Arc<
 
 /// This node's candidacy for succeeding a dead leader.
 struct Candidacy {
-    /// Run id of the dead process.
+    /// Run id of the dead process: the random number by which it identified itself in handshakes.
     run: u64,
     witnesses: Witnesses,
     rank: u32,

@@ -12,16 +12,18 @@
 //!
 //! Elections cost processor time and syncs. If many groups hold one at the same time, their heartbeats are late, more
 //! groups miss their leaders, and so on without end; a thousand groups on two cores did nothing else. So only a few
-//! timers start at a time ([`TimerStarts`]). While all peers are slow, no timer runs: a timer would begin the next election
-//! before the answers to the last one have come. The replicas then take [`Turn`]s.
+//! timers start at a time ([`TimerStarts`]). While all peers answer slowly, no timer runs, because it would begin the next election
+//! before the answers to the last one have come. Instead the replicas of a group take [`Turn`]s, spaced by the *patience*: the
+//! extra time that the router allows for a slow peer.
 //!
-//! Both invariants are about groups that are awake. `partition::quiet` has the rules for the others.
+//! A group is *quiet* while it is idle and its heartbeats bypass openraft; `partition::quiet` has the rules for that. Both
+//! invariants are about the other groups, which are *awake*.
 //!
 //! **Invariant**: the timer of a follower starts before its lease or its timeout can expire, unless very many start at
 //! once, or the leader's node is slow. So elections happen as if the timer always ran. Only a message that the *group* accepted from its leader
 //! counts: the leader's node may be alive while its group is not.
-//! **Invariant**: leaders send heartbeats as often as by default, so leases are as fresh. A leader that lost its
-//! majority still probes the others.
+//! **Invariant**: leaders send heartbeats as often as openraft's own timers would, so leases are renewed as often. A leader that
+//! lost its majority still probes the others.
 use crate::{
     cluster::HostedPartitions,
     id::{NodeId, PartitionId, Vote},
@@ -68,15 +70,15 @@ impl GroupState {
     }
 }
 
-/// How many election timers may start now: at most [`TimerStarts::BURST`], refilled by [`TimerStarts::PER_HEARTBEAT`].
-/// Timers that already run are not counted.
+/// A token bucket for starting election timers. It holds at most [`TimerStarts::BURST`] tokens, and gets
+/// [`TimerStarts::PER_HEARTBEAT`] at each heartbeat. Timers that already run are not counted.
 #[derive(Debug)]
 struct TimerStarts(u32);
 
 impl TimerStarts {
     /// About the number of groups that one node of three leads in a cluster of four hundred groups.
     const BURST: u32 = 128;
-    /// 160 per second at the default heartbeat: half a core of elections, in a cluster of three nodes on two cores.
+    /// 160 per second at the default heartbeat: that many elections use half a core, in a cluster of three nodes on two cores.
     const PER_HEARTBEAT: u32 = 16;
 
     fn refill(&mut self) {
@@ -95,7 +97,7 @@ struct Turn {
     /// The wait begins again when the vote changes.
     vote: Vote,
     since: Instant,
-    /// An election may be under way.
+    /// An election may be under way, so the wait is one turn longer.
     is_repeat: bool,
 }
 

@@ -18,14 +18,13 @@
 //!
 //! A leader whose disk hangs is as bad as a dead one but looks alive, because heartbeats need no disk. So it falls
 //! silent (R25) and the followers elect another. A leader whose disk is full cannot accept appends, so it transfers
-//! leadership to a replica that can (R66). So does a leader whose clock is far from the others', because its clock sets
-//! the log time of what it appends (R55). So does a leader whose heartbeats are answered while its entries do not
-//! arrive, as with a wrong MTU (R68). A leader whose process died is replaced as soon as a majority has noticed (R26),
-//! not after a timeout.
+//! leadership to a replica that can (R66). A leader also transfers leadership if its clock is far from the others', because that
+//! clock sets the timestamps of what it appends (R55), or if its heartbeats are answered while its entries do not arrive, as with a
+//! wrong MTU (R68). A leader whose process died is replaced as soon as a majority has noticed (R26), not after a timeout.
 //!
 //! **Invariant**: a leader steps down only if a better node can take over. Where every disk is slow or full, the
-//! leaders stay and reads continue. Only an attempt shows whether the entries of another node arrive; so leaders make
-//! such attempts less and less often.
+//! leaders stay and reads continue. If entries do not arrive, only a transfer can show whether another leader does better. While
+//! none does, such transfers become less and less frequent.
 //! **Invariant**: the tasks run on the runtime, never on the WAL's thread, which may be stuck in the kernel.
 mod watch;
 

@@ -1,10 +1,10 @@
 //! Decides which node asks for votes after the death of a leader's process, and when. Pure functions.
 //!
-//! If all witnesses asked at once, they could split the votes, and the next attempt would come an election timeout
-//! later. So each has a rank and waits accordingly. The longest log comes first, because others may not be electable;
-//! among equals the placement order decides, so that the partitions of the dead node are spread over the others. A
-//! candidate repeats its request soon: a vote that was refused because of a lease is granted as soon as that lease is
-//! lifted.
+//! A *witness* is a voter that has reported the death. If all witnesses asked at once, they could split the votes, and the next
+//! attempt would come an election timeout later. So each has a rank and waits accordingly. The longest log comes first, because
+//! others may not be electable; among equals the placement order (the partition's list of replicas, the preferred leader first)
+//! decides, so that the partitions of the dead node are spread over the others. A candidate repeats its request soon: a vote that
+//! was refused because of a lease is granted as soon as that lease is lifted.
 use crate::{
     id::{LogId, NodeId, Vote},
     vitals::death_reports::Witnesses,
@@ -13,7 +13,7 @@ use std::{cmp::Reverse, time::Duration};
 
 /// Time between two requests of one candidate.
 const RETRY_INTERVAL: Duration = Duration::from_millis(15);
-/// Head start of each rank before the next one: two requests.
+/// Head start of each rank before the next one: enough for two requests.
 const RANK_DELAY: Duration = Duration::from_millis(35);
 /// How long a running election is left alone at first, since its votes have to be written. Doubles each time.
 const ELECTION_GRACE: Duration = Duration::from_millis(60);
@@ -35,7 +35,7 @@ pub(crate) fn rank(me: NodeId, own: Option<LogId>, dead: NodeId, witnesses: &Wit
 pub(crate) struct FailoverCampaign {
     /// The vote of the dead leader.
     pub dead: Vote,
-    /// Run id of its process.
+    /// Run id of its process: the random number by which it identified itself in handshakes.
     pub run: u64,
     began: Duration,
     rank: u32,

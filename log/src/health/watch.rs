@@ -1,4 +1,8 @@
 //! The task that watches this node's disk, its clock and its replication, and acts on problems.
+//!
+//! It sends the peers this node's *condition* (disk space, overdue writes, wrong clock, shutdown), its clock reading and its
+//! leaderships. An unhealthy node transfers its leaderships and does not ask for votes, by the rules in `vitals::judge`. If a write
+//! hangs for too long, the node halts.
 use crate::{
     cluster::HostedPartitions,
     halt::Halt,
@@ -20,7 +24,7 @@ use std::{
 
 /// How often the task checks: a fraction of the time after which a write is overdue.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Quiet replicas are checked at one poll in this many.
+/// Idle (quiet) replicas are checked only once in this many polls.
 const POLLS_PER_QUIET_CHECK: usize = 5;
 /// How often the condition is sent again while something is wrong.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -196,7 +200,8 @@ impl Watch {
             // Learners neither vote nor get leadership.
             let voters = partition.voters();
             let mut others = self.vitals.replicas(|node| voters.contains(node));
-            // A leader that has begun a transfer does not lead. If its successor fails, only an election ends the transfer.
+            // A leader stops leading when it begins a transfer. If its successor fails, only an election gives the group a leader
+            // again, so this node must be allowed to campaign.
             let is_needed = self.is_long_leaderless(&partition) || partition.is_being_transferred();
             partition.set_elections_enabled(may_campaign(own, &voters, &others, is_needed));
 

@@ -1,4 +1,5 @@
-//! Reads and changes the access grants of the cluster.
+//! Reads and changes the access grants of the cluster: the name, token hash and rules of each client. They are stored in the
+//! cluster map, the metadata that is replicated as the partition `_cluster/0`.
 use super::Log;
 use crate::{access::AccessGrant, cluster::CLUSTER_TOPIC, error::LogError};
 use corduroy_proto::{

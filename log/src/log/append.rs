@@ -1,4 +1,4 @@
-//! Appends on any node.
+//! The append methods of `Log`. They work on any node: `cluster::appender` sends the records to the leader of the partition.
 use super::{Log, PartitionLocation};
 use crate::{
     batch::{Conditions, EncodedRecords},
@@ -90,7 +90,8 @@ impl Log {
         self.append_with(topic, partition, &records, &options).await
     }
 
-    /// Like [`Log::append_to`], with a condition, or with a stamp that deduplicates further calls on any node.
+    /// Like [`Log::append_to`], with a condition, or with a producer stamp (id, epoch and sequence number). Calls with the same
+    /// stamp append once, on whichever nodes they are made.
     ///
     /// # Errors
     /// As [`Log::append_to`] and [`Partition::append_with`](crate::Partition::append_with).

@@ -1,4 +1,4 @@
-//! Calls of the application to other nodes.
+//! Sends a request of the application to another node. The log transports the payload without reading it.
 use super::Log;
 use crate::{calls::CallError, id::NodeId, peer::PeerError};
 use bytes::Bytes;

@@ -1,4 +1,5 @@
-//! Cursors on any node.
+//! The cursor methods of `Log`, which work on any node. A *cursor* is the named offset of a consumer in one partition. Its *fence*
+//! is a fencing token: it is raised when another consumer takes over, and commits with a lower one are refused.
 use super::{Log, PartitionLocation};
 use crate::{cluster::NamedPartition, error::LogError, id::Offset};
 use corduroy_proto::{
@@ -110,8 +111,9 @@ impl Log {
     ) -> BoxFuture<'a, Result<NamedCursors, LogError>> {
         let call = CursorCall { name: name.into(), action: Some(action), ..CursorCall::default() };
 
-        // The call starts now, not at the first poll. A client port checks the age of its request in between, so the port or
-        // the appender notices every pause.
+        // A delayed call must not undo a later change, so delays are measured in two parts. The API server creates this future,
+        // checks that its request is still recent, and then polls it. The appender measures from `call_start`. That is taken here
+        // and not at the first poll, so that the two parts overlap and no pause of the process falls between them.
         let appender = &self.inner.appender;
         let found = self.find(topic, partition).map(|location| (appender.call_start(location.id, name), location));
 

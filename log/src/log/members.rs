@@ -1,4 +1,5 @@
-//! The members of the cluster, and how an operator changes them.
+//! The members of the cluster, and how an operator changes them. Each change is an event in the *cluster map*, the metadata that is
+//! replicated as the partition `_cluster/0`. Background tasks then move the replicas.
 use super::{Log, Topic};
 use crate::{
     address::NodeAddress,
@@ -37,7 +38,7 @@ pub struct Member {
     pub partitions: u32,
     /// Its build of each service, with the versions.
     pub builds: Vec<ServiceBuild>,
-    /// The latest protocol version that its build knows. [`Log::protocol`] waits for the lowest one.
+    /// The latest protocol version that its build knows. [`Log::protocol`] rises only to the lowest one of all members.
     pub protocol: u32,
 }
 
@@ -187,7 +188,7 @@ impl Log {
         Ok(lost)
     }
 
-    /// Asks the replica on `host` what its partition would be without `node`.
+    /// Asks the replica on `host` for its last entry, and whether its voters have a majority without `node`.
     async fn ask_without_node(&self, host: NodeId, id: PartitionId, node: NodeId) -> Result<WithoutNode, String> {
         if host == self.node() {
             return Ok(self.inner.hosted.partition(id).ok_or("it is being opened")?.without_node(node));
@@ -201,7 +202,8 @@ impl Log {
         }
     }
 
-    /// Refuses to lose records of a service, or of its source: the service would skip the new records at their offsets.
+    /// Fails if the partition would lose records, and belongs to a service or is read by one. New records would reuse the lost
+    /// offsets, and a service that has read past these offsets would skip them.
     async fn check_loss(
         &self,
         LostPartition { topic, event, loses_records, .. }: &LostPartition,

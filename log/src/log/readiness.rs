@@ -37,9 +37,10 @@ impl Log {
 
     /// The conditions for sending traffic to this node: it is part of the cluster, and every partition that it serves
     /// has a leader. A full disk, views, replicas that move and, once the node has joined, lost peers are reported, too, but do
-    /// not make it unready. Neither do partitions of other services, nor those that have lost their majority while this node reaches
-    /// most members. If it runs a service, neither do the cluster map and
-    /// partitions that it shares with nodes of other services.
+    /// not make it unready. These partitions may lack a leader without making the node unready:
+    /// - those of services that this node does not run;
+    /// - those that have lost their majority, while this node reaches most members;
+    /// - if this node runs a service: `_cluster/0`, and partitions of no service that it shares with nodes that run other services.
     pub fn readiness(&self) -> Vec<Readiness> {
         let step = self.inner.controller.step();
         let detail = self.with_address_conflict(self.node(), step.into());
@@ -108,13 +109,14 @@ impl Log {
         checks
     }
 
-    /// Whether this node is on the side of the majority. Then no other node would do better for a partition that it does not reach.
+    /// Whether this node reaches a majority of the members. If so, an unreachable partition does not make it unready, because other
+    /// nodes could not serve that partition either.
     fn reaches_cluster(&self, connected: &[NodeId]) -> bool {
         let members = self.inner.members.active();
         2 * members.iter().filter(|member| connected.contains(member)).count() > members.len()
     }
 
-    /// The partitions without which this node still does its work.
+    /// The partitions that may lack a leader without making this node unready.
     fn optional_partitions(&self) -> BTreeSet<PartitionId> {
         let map = self.inner.map.get();
         let runs_service = map.topics.values().any(|topic| self.runs_service_of(topic));
@@ -175,7 +177,7 @@ fn check_partition(partition: &Partition, node: NodeId, connected: &[NodeId]) ->
             let why = partition.halt_reason().unwrap_or_else(|| "it was stopped".into());
             (false, format!("halted: {why}; restart this node"))
         }
-        // Other replicas serve the partition. This one may wait for any time until it is added, filled or closed.
+        // Other replicas serve the partition. This replica is being added or removed, which may take any time.
         _ if !info.replicas.contains(&node) => (true, format!("moves away from this node, applied to {}", info.end)),
         _ if !voters.contains(node) && info.id != PartitionId::CLUSTER => {
             (true, format!("is copied to this node, applied to {}", info.end))

@@ -1,4 +1,7 @@
 //! Starts a node: opens its storage, connects it to its peers, and spawns its background tasks.
+//!
+//! The *cluster map* is the replicated metadata, and the *controller* opens and closes partitions according to it. *Vitals* are
+//! what the node knows about disks and clocks, its own and those of its peers. *Views* are indexes that are derived from the log.
 use super::{Inner, Log, wal_options};
 use crate::{
     calls::Calls,
@@ -41,7 +44,7 @@ impl Log {
         let halter = Halter::new(config.on_halt.clone());
         let env = if config.on_halt.exits() { env } else { env.fenced_by(&halter) };
         if config.joined.is_none() {
-            // Otherwise a node that has joined would take itself for one of the first nodes.
+            // Without this, a node that has joined later would act as one of the nodes with which the cluster began.
             config.joined =
                 saved_member(&*env.disk, &config.dir, config.cluster)?.filter(|node| node.id == config.node);
         }
@@ -51,7 +54,8 @@ impl Log {
         let storage = Storage::open(&config, &env, &halter, views).await?;
         let cluster = ClusterParts::start(&config, &env, &storage, halter);
 
-        // Only tasks keep the callbacks of the application. A callback may refer to this log, which would never be freed.
+        // Only tasks keep the callbacks of the application. A callback may refer to this log, so storing it in the log would create
+        // a reference cycle.
         let calls = take(&mut config.calls);
         let audit = take(&mut config.audit);
         let machines = take(&mut config.machines);

@@ -1,4 +1,6 @@
-//! The subscribing side of feeds: chooses a replica to read from, and moves to another when that one fails or lags.
+//! Subscriptions: each chooses a replica to read from (its *source*), and moves to another when that one fails or lags.
+//!
+//! A replica on another node is read through a *feed*, a stream of batches with credit-based flow control (`crate::feed`).
 use crate::{
     batch::{Batch, BatchError},
     cluster::NamedPartition,
@@ -43,7 +45,7 @@ pub struct Subscription {
     log: Log,
     topic: String,
     partition: u32,
-    /// Tells the topic from a later one with the same name.
+    /// Distinguishes the topic from a later one with the same name.
     id: PartitionId,
     next: Offset,
     source: Option<Source>,
@@ -122,8 +124,8 @@ impl Subscription {
         }
     }
 
-    /// Waits for the next records and returns at least one. Cancelling loses nothing. But the check for a lagging
-    /// source runs only during this call, so calls that are always cancelled within a second never find out that the
+    /// Waits for the next records and returns at least one. Cancelling loses nothing. But the check for a lagging source runs only
+    /// during this call, and begins after a second. If every call is cancelled sooner, the subscription does not notice that its
     /// source is cut off from the other replicas.
     ///
     /// # Errors
@@ -216,7 +218,7 @@ impl Subscription {
                 .map_err(|error| SourceError::Lost(error.to_string())));
         }
 
-        // A connection to a silent node would take seconds to fail.
+        // Prefer a replica whose node answers pings: a connection to a silent node would take seconds to fail.
         let replica = |attempt: usize| replicas[attempt % replicas.len()];
         let mut next_attempts = (0..replicas.len()).map(|later| self.attempt.wrapping_add(later));
         let answering = next_attempts.find(|attempt| self.log.peers().router().answers(replica(*attempt)));

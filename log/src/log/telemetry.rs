@@ -1,4 +1,4 @@
-//! What a log tells about its own performance and state.
+//! The metrics of a log: latencies, leader changes, topic sizes, and the gauges that are set before a scrape.
 use super::Log;
 use crate::{
     id::NodeId,
@@ -22,7 +22,7 @@ pub struct TopicSize {
 }
 
 impl Log {
-    /// The stages of commits and the round trips to peers in the last minute, as far as there were any.
+    /// The latencies of the last minute: of each stage of a commit, and of round trips to peers. Those without samples are left out.
     pub fn latencies(&self) -> Vec<Latency> {
         self.inner.vitals.telemetry.latencies()
     }
@@ -32,7 +32,7 @@ impl Log {
         self.inner.vitals.telemetry.take_leader_changes()
     }
 
-    /// The timer of a histogram with one label. Its durations are among [`Log::latencies`].
+    /// The histogram for a metric and one label value. The durations recorded in it also appear in [`Log::latencies`].
     #[doc(hidden)]
     pub fn timer(&self, metric: &Metric, label: &str) -> Arc<LatencyHistogram> {
         self.inner.vitals.telemetry.timer(metric, label)

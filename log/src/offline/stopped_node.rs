@@ -1,12 +1,15 @@
-//! The data directory of a stopped node, and how to read a log that is damaged among its trimmed entries.
+//! The data directory of a stopped node, and how to skip damage among the *trimmed* entries of a log. These are the entries
+//! before the partition's *start*: deleted for readers, but still on disk. The *base* is the checkpoint after which the log
+//! begins.
 //!
 //! ```text
 //!   base │ trimmed ✗ trimmed │ start ... kept records ... checkpoint ... end
 //! ```
 //!
-//! Later entries depend on the damaged one: for their offsets, and for whether they were accepted. A checkpoint after the
-//! damage knows both. If that checkpoint is before the start, it becomes the base. Otherwise it is moved back to the
-//! start, and the entries up to its real position are reduced to their accepted records.
+//! The offsets of later entries, and whether they were accepted, depend on the damaged one. A checkpoint after the damage has
+//! both. If that checkpoint is before the start, it becomes the base. Otherwise a copy of it is relabelled as a checkpoint at
+//! the start. It already has the effects of the entries from there to its real position, so these are reduced to their accepted
+//! records (`Overlap`).
 use crate::{
     batch::{Batch, BatchError},
     error::OpenError,
@@ -112,10 +115,11 @@ impl StoppedNode {
     }
 }
 
-/// Takes the place of a base and of trimmed entries after it.
+/// A later checkpoint that replaces the base of a log and some trimmed entries after it, to skip damage in them.
 pub(crate) struct LaterBase {
     pub state: pb::PartitionSnapshot,
-    /// `None`: `state` is a checkpoint as it was written. Otherwise the state of its machine is too new to be used.
+    /// `None`: `state` is a checkpoint as it was written. Otherwise it was moved back, and the service state in it is too new
+    /// to be used.
     pub overlap: Option<Overlap>,
 }
 

@@ -1,4 +1,10 @@
 //! The state of a replica after all applied entries, and the applied offset, below which readers see records.
+//!
+//! The state has two parts. The *fold* is what every partition computes from its log: offsets, producers, keys and cursors. The optional
+//! *machine* is the state machine of a service or of the cluster map. An *image* is a copy of both, for a checkpoint.
+//!
+//! A *trim* raises the first readable offset to a *trim point*; a *purge* then removes entries. The *base* is the checkpoint after which a
+//! purged log begins, and its *archive* is a file with the earlier entries that are still needed.
 use super::{
     LimitUsage, Table,
     checkpoint::{Archive, ArchivedEntry, Base, LogStart, has_whole_history},
@@ -31,7 +37,7 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Bytes that one record counts for in a key index on disk: its position in the view, and its key in the checkpoints.
+/// Estimated disk space of one record in a key index, in bytes: its position in the view, and its key in the checkpoints.
 const INDEX_BYTES: u64 = 256;
 /// A checkpoint of at most this many bytes is not worth shrinking.
 const SMALL_CHECKPOINT: u64 = 16 << 10;
@@ -102,7 +108,7 @@ impl AppliedState {
         }
     }
 
-    /// A new, empty state of the same kind. `None`: its machine cannot be detached.
+    /// A new, empty state of the same kind. `None`: its machine cannot create an empty copy of itself.
     pub(crate) fn detached(&self) -> Option<Self> {
         let machine = match &self.state().machine {
             Some(machine) => Some(machine.detached()?),
@@ -228,9 +234,9 @@ impl AppliedState {
         self.has_key_index() && bytes > SMALL_CHECKPOINT + (self.kept_bytes() + self.index_bytes(self.start())) / 8
     }
 
-    /// For a state that becomes the base of `current`: drops the keys that `current` has forgotten, if they are many.
-    /// `conditions` returns the keys that the conditions of a range of entries name. These keys stay, so that a replay has
-    /// the same verdicts.
+    /// Shrinks the key index of this older state, which is about to become the base of the running state `current`: drops the keys that
+    /// trims have since removed from `current`, if they are many. `conditions` returns the keys on which the batches in a range of entries
+    /// have a condition. Those keys stay, so that a replay from the base accepts and rejects the same batches.
     pub(crate) fn drop_forgotten_keys(
         &self,
         current: &AppliedState,
@@ -521,7 +527,7 @@ impl AppliedState {
         drop(garbage);
     }
 
-    /// Whether the machine computes its state from the archive of this base, because another build has written the stored one.
+    /// Whether the machine must replay the archive of this base, because another build has written the machine state in the base.
     pub(crate) fn rebuilds_from(&self, snapshot: &pb::PartitionSnapshot) -> bool {
         has_whole_history(snapshot) && self.prefers_replay(snapshot)
     }

@@ -1,4 +1,4 @@
-//! Reads this replica for a backup: its end, its base, and its entries as they are stored.
+//! Reads this replica for a backup: its end, its base (the checkpoint after which its log begins), and its entries as they are stored.
 use super::{Partition, checkpoint::BaseImage};
 use crate::{
     error::LogError,

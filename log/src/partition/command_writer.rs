@@ -205,14 +205,15 @@ impl CommandWriter {
         self.core.check_accepts_appends()
     }
 
-    /// Sets whether the next batches are written even to a low disk, because they read records that can then be deleted. Returns
-    /// whether they will be: they may not use the last quarter of the space below the low mark. So call this before each batch.
+    /// Sets whether the next batches may be written although the disk is too low on space for appends. This is for batches that consume
+    /// source records, which retention can then delete. Returns `false` if that is not wanted, or if less than a quarter of the minimum
+    /// free space is left. The free space changes, so call this before each batch.
     pub fn use_headroom(&mut self, is_wanted: bool) -> bool {
         self.uses_headroom = is_wanted && self.core.host.vitals.has_headroom();
         self.uses_headroom
     }
 
-    /// Whether it accepts another batch now. Between the first and the second batch it does not, until the first one was accepted.
+    /// Whether this writer takes another batch now. After its first batch, it takes none until that batch was accepted.
     pub fn is_ready(&self) -> bool {
         self.next == self.first || self.is_confirmed.load(Ordering::Acquire)
     }

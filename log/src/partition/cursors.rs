@@ -4,8 +4,8 @@
 //! change of the leader. Many commits share one Raft entry, so 10,000 cursors cost little more than one. A commit that is refused, or that
 //! repeats what the cursor has, needs no entry. So an idle consumer writes nothing.
 //!
-//! The *fence* keeps out a consumer that was replaced without knowing it: [`Partition::acquire_cursor`] raises the fence, and commits with
-//! a lower one are refused.
+//! The *fence* of a cursor is a number (a fencing token) that keeps out a consumer that was replaced without knowing it:
+//! [`Partition::acquire_cursor`] raises the fence, and commits with a lower one are refused.
 use super::{Core, Partition, fold::CursorVerdict};
 use crate::{batch::CursorChange, error::LogError, id::Offset, vitals::Permit};
 use corduroy_proto::{Consistency, Cursor};
@@ -115,7 +115,7 @@ impl Partition {
         self.core.applied.cursor(name).map_or(0, |cursor| cursor.offset)
     }
 
-    /// Applies a change without a stamp that results in a cursor.
+    /// Applies a commit or an acquisition, and returns the cursor. The change must have no stamp (the id by which retries are recognized).
     async fn apply_change(&self, change: CursorChange) -> Result<Cursor, LogError> {
         match self.change_cursor(change, Intent::Apply).await? {
             ChangeResult::Done(Some(cursor)) => Ok(cursor),

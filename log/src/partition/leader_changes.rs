@@ -1,4 +1,4 @@
-//! Notices when a partition has a new leader, and finds the reason.
+//! Notices when a partition has a new leader, and reports the reason and the time without a leader to the node's telemetry.
 use super::Partition;
 use crate::{
     id::{NodeId, Term},
@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard};
 
 /// Index of the entry with which the first leader of a new partition begins. Before it is only the membership.
 const FIRST_LEADER_INDEX: u64 = 1;
-/// A leader reports a time without a majority that is longer than this many election timeouts.
+/// A leader that had no majority for longer than this many election timeouts reports that as an outage.
 const OUTAGE_TIMEOUTS: u32 = 6;
 
 /// The last leader that a replica knows of.
@@ -69,7 +69,8 @@ impl Partition {
         }
     }
 
-    /// Records that the process of a node seems dead. Without a majority, no other node confirms that.
+    /// Records that the process of a node seems dead. The suspicion is enough here, because a cluster without a majority cannot confirm
+    /// it.
     pub(crate) fn note_suspect(&self, node: NodeId) {
         if let Some(last) =
             self.last_leader().as_mut().filter(|last| last.node == node && last.end == LeaderEnd::Unknown)
@@ -92,7 +93,7 @@ impl Partition {
         }
     }
 
-    /// Records that a leader was working at a time. Returns whether it is the first one that this replica knows of.
+    /// Records that a leader was working at a time. Returns whether it is the first leader that this replica knows of.
     pub(super) fn note_leader_active(&self, node: NodeId, term: Term, at: Instant) -> bool {
         let timing = &self.core.host.timing;
         let mut known = self.last_leader();

@@ -1,5 +1,8 @@
 //! Leadership of a partition: heartbeats, elections, transfers, and whether entries reach a majority.
 //!
+//! A leader's *lease* is the time after its last message (`election_max`) in which its followers vote for no other node. *Patience* is
+//! extra waiting time for a peer that answers, but slowly. An idle group is *quiet*: its heartbeats bypass openraft (see `quiet`).
+//!
 //! While a group hears from its leader, openraft's own timer is off: one task of the node watches all groups (`health::heartbeat`). openraft
 //! still makes every decision. This module only controls when.
 use super::{Core, Partition, leader_changes::LeaderEnd};
@@ -19,15 +22,15 @@ use std::{
 
 /// Not a node. A transfer to it only ends the lease of the old leader.
 const NO_NODE: NodeId = NodeId::MAX;
-/// Entries count as stalled after this multiple of the time after which a disk is stuck. A slow disk takes less, and by then keepalives
-/// have replaced the connections that deliver nothing.
+/// Replication counts as stalled after this multiple of `timing.disk_stuck`. That is longer than a slow disk needs for a write, and longer
+/// than keepalives need to replace a dead connection.
 const STALL_FACTOR: u32 = 3;
 /// A transfer has failed after this many leases: one for the old lease, and one for each of two elections.
 const TRANSFER_LEASES: u32 = 3;
 /// A leader without answers goes on with its heartbeats for this many leases. That is longer than its followers wait for it, so a
 /// leader that was only paused or is far away keeps its followers.
 const TRYING_LEASES: u32 = 3;
-/// The time after which a leader gives up doubles at most this often.
+/// Maximum number of doublings of the time after which a stalled leader gives up its leadership.
 const MAX_DOUBLINGS: u64 = 6;
 
 /// The followers that lack entries.
@@ -120,7 +123,7 @@ fn stalled_since<T: Ord + Copy>(lagging: &BTreeMap<NodeId, T>, voters: &VoterSet
 fn set_stalled_since<T: Ord + Copy>(lagging: &BTreeMap<NodeId, T>, set: &[NodeId]) -> Option<T> {
     let mut times: Vec<T> = set.iter().filter_map(|node| lagging.get(node).copied()).collect();
     times.sort_unstable();
-    // A majority does without this many voters.
+    // A majority remains if `(len - 1) / 2` voters lag. So the stall begins when one more does.
     times.into_iter().nth((set.len() - 1) / 2)
 }
 
@@ -130,8 +133,9 @@ fn time_limit(limit: Duration, terms_without_commit: u64) -> Duration {
     limit * 2_u32.pow(terms_without_commit.min(MAX_DOUBLINGS) as u32)
 }
 
-/// Whether a leader that no majority has answered for this long sends no heartbeats. Followers that still hear it would never elect
-/// another one. So after [`TRYING_LEASES`] it takes turns: it pauses for a lease and an election, and then probes for as long.
+/// Whether a leader must pause its heartbeats, after no majority has answered it for this long. Followers that still hear it would never
+/// elect another leader. So after [`TRYING_LEASES`] it alternates: it pauses for two leases, enough for its lease to end and for an
+/// election, and then sends heartbeats for two leases.
 fn is_probe_pause(unanswered: Duration, lease: Duration) -> bool {
     unanswered
         .checked_sub(TRYING_LEASES * lease)
@@ -194,8 +198,8 @@ impl Partition {
         self.transfer_time().is_some()
     }
 
-    /// Whether this leader should ask for votes again. Until then its followers can elect one of them, even if they lack entries that it
-    /// cannot commit.
+    /// Whether a transfer has taken so long that this leader should ask for votes again. Until then it stays out of elections, so that a
+    /// follower can win even if it lacks the leader's uncommitted entries.
     pub(crate) fn has_transfer_failed(&self) -> bool {
         self.transfer_time().is_some_and(|time| time > self.core.host.timing.election_max * TRANSFER_LEASES)
     }

@@ -1,4 +1,7 @@
 //! Reads by time and by key: a view tells where in the log to look, and the log provides the records.
+//!
+//! A *view* is an index on this node that is built from the log, and may lag behind it. `find` uses a second view, which indexes the state
+//! of the partition's state machine (the *machine*).
 use super::{
     Core, Partition,
     fold::LogPosition,
@@ -39,7 +42,7 @@ impl Partition {
         loop {
             from = core.applied.seek(core.applied.start()).filter(|start| start.index > from.index).unwrap_or(from);
             match core.first_offset_at(time, from, end) {
-                // The base has moved meanwhile.
+                // The log was purged meanwhile, so try again from its new start.
                 Err(LogError::Trimmed { .. }) => {}
                 found => {
                     let start = core.applied.start().min(end);

@@ -1,4 +1,6 @@
 //! State machines that follow a partition's log: the cluster map, and the state of services.
+//!
+//! A machine may keep a large state on disk in a *table*: an immutable file of sorted rows, which is written with a checkpoint.
 use super::Table;
 use crate::{
     batch::Batch,
@@ -77,8 +79,8 @@ pub trait Machine: Send {
     /// As [`Machine::check`].
     fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), ContentError>;
 
-    /// Whether a start should skip this state, which another build has written, and apply the log instead. Once a retention has
-    /// deleted entries, the base of the log is installed in any case.
+    /// Whether a start should skip this state, which another build has written, and apply the log instead. Once a retention has deleted
+    /// entries, the checkpoint after which the log begins (its *base*) is installed in any case.
     fn prefers_replay(&self, _state: &[u8]) -> bool {
         false
     }
@@ -97,8 +99,8 @@ pub trait Machine: Send {
         true
     }
 
-    /// On a low disk, trimmed entries of this age are purged even if [`Machine::needs_entries_up_to`] asks for them. Replicas may
-    /// differ in this. `None`: they never are.
+    /// If the disk is low on space, trimmed entries of this age are purged even if [`Machine::needs_entries_up_to`] asks for them.
+    /// Replicas may differ in this. `None`: they never are.
     fn needs_entries_for(&self) -> Option<Duration> {
         None
     }

@@ -1,4 +1,7 @@
 //! The members of a partition's Raft group: who they are, who they should be, and how they change.
+//!
+//! The *plan* is the list of nodes on which the cluster map places the replicas. The *founders* are the replicas with which a new group
+//! starts. During a change there are two sets of voters (joint consensus).
 use super::Partition;
 use crate::{
     deployment::Deployment,
@@ -78,7 +81,7 @@ impl Partition {
         }
     }
 
-    /// What this partition would be without a node, as far as this replica knows.
+    /// Whether this partition would lose its majority or its only voter without a node, as far as this replica knows.
     pub(crate) fn without_node(&self, node: NodeId) -> WithoutNode {
         let sets = self.membership().voters;
         WithoutNode {
@@ -116,9 +119,9 @@ impl Partition {
 
     /// Whether this replica may vote for a candidate whose log ends with `last`, which may be itself.
     ///
-    /// A replica that has moved away and back has lost the entries that it once acknowledged, and copies old memberships
-    /// in which it votes. If it voted by its new log, nodes that missed the move could elect a second leader. So it
-    /// votes as if it still had its old log.
+    /// A replica that has moved away and back has lost the entries that it once acknowledged, and copies old memberships in which it
+    /// votes. If it voted by its new log, nodes that missed the move could elect a second leader. So it votes only for a log that is at
+    /// least as up to date as its old one.
     pub(crate) fn may_be_elected(&self, last: Option<LogId>) -> bool {
         last >= self.core.log.wal().last_before_reset()
     }

@@ -1,5 +1,7 @@
 //! One partition of one node: append, read, subscribe.
 //!
+//! `Partition` is the handle of a replica, and `Core` is the state that its clones and tasks share. The submodules add methods to both.
+//!
 //! ```text
 //!   submit ──▶ queue ──▶ proposer ──▶ Raft ──▶ WAL, followers ──▶ commit ──▶ AppliedState ──▶ Ack
 //!    checks,              joins queued appends into one batch,          │
@@ -143,8 +145,8 @@ impl Partition {
     /// may have been closed on this node before, even by the same process.
     ///
     /// # Errors
-    /// The reason for which the node must halt, unless the WAL waits for the repair of an entry. Opening the WAL reads little of the log, so
-    /// damage in other places is found here.
+    /// The reason for which the node must halt. It need not halt if the cause is a damaged entry whose repair the WAL waits for. Opening
+    /// the WAL reads little of the log, so damage in other places is found here.
     pub(crate) async fn open(
         host: Arc<NodeContext>,
         id: PartitionId,
@@ -306,7 +308,7 @@ async fn restore_checkpoint(
     let restored = host.checkpoints.checkpoints().restore(wal, applied).map_err(|error| error.into_halt(name))?;
 
     if lacks_service {
-        // New checkpoints would lack the state of the service, and could become the base.
+        // New checkpoints would lack the state of the service, and the log could be purged up to one of them.
         applied.stop_checkpoints();
     } else {
         host.checkpoints.watch(applied.clone(), wal.clone());
@@ -343,7 +345,8 @@ impl Core {
     /// Refuses a request if the Raft group has ended.
     fn check_running(&self) -> Result<(), LogError> {
         let Some(why) = self.end_reason() else { return Ok(()) };
-        // The quiet heartbeats of this replica must end, so that the followers elect another leader.
+        // The node sends heartbeats for a quiet (idle) replica without openraft. They must end, so that the followers elect another
+        // leader.
         self.wake();
         Err(LogError::Stopped(format!("{} on node {}: {why}", self.name(), self.host.node)))
     }

@@ -8,11 +8,12 @@
 //!       an append, a linearizable read, a transfer, a vote, a refusal, a timeout
 //! ```
 //!
-//! Each quiet heartbeat has the complete list, so the nodes need not agree on who is quiet. A leader that halts, closes or wakes leaves
-//! its group out, and the followers miss it as they would miss a real heartbeat. A follower that cannot be quiet refuses, and the leader
-//! wakes.
+//! Each quiet heartbeat has the complete list of groups, so the nodes need not agree on who is quiet. A leader that halts, closes or wakes
+//! leaves its group out, and the followers miss it as they would miss a real heartbeat. A follower that cannot be quiet refuses, and the
+//! leader wakes.
 //!
-//! openraft's leases expire meanwhile. So this module refuses votes in their place, and renews the leader's before a write.
+//! A *lease* is the time after a leader's last message in which its followers vote for no other node. openraft's leases expire while a
+//! group is quiet. So this module refuses votes instead of openraft, and renews the leader's lease before a write.
 //!
 //! **Invariant**: openraft never learns of a quiet heartbeat or its answer. They commit nothing and confirm no read, so they affect
 //! only when elections happen.
@@ -27,8 +28,9 @@ use openraft_rt::WatchReceiver as _;
 use smallvec::smallvec;
 use std::time::Duration;
 
-/// How long a quiet follower waits for its leader: for the lease and an election timeout, like one that is awake. It is checked once per
-/// heartbeat, and asks for votes at once. So the followers take turns by their `rank`, in place of a random timeout.
+/// How long a quiet follower waits for its leader: for the lease and an election timeout, like one that is awake. The timeout is checked
+/// once per heartbeat interval, and the follower then asks for votes without a random delay. To avoid split votes, the timeout grows with
+/// `rank`, the follower's place in the order of successors.
 fn follower_timeout(timing: &Timing, rank: u32) -> Duration {
     timing.election_max + timing.election_min + rank * timing.heartbeat * 3 / 2
 }
@@ -47,7 +49,7 @@ impl Partition {
     /// Makes this leader quiet, if it has been idle and has nothing to send.
     pub(crate) fn quiesce_leader(&self) {
         let host = &self.core.host;
-        // The heartbeats of the cluster map show which members are there, and how current their maps are.
+        // The cluster map is never quiet: its heartbeats show which members are alive, and how current their maps are.
         if self.id() == PartitionId::CLUSTER {
             return;
         }

@@ -1,4 +1,8 @@
 //! Reads of applied records on this replica, with the requested consistency.
+//!
+//! Reads see offsets from the *start*, below which retention has *trimmed* the records, up to the applied offset. Entries come from the
+//! Raft log, or from its *archive*: a file with the entries that are kept up to the *base*, the checkpoint after which a purged log
+//! begins. A field or variable `base` of type `Offset` is something else: the offset of a batch's first record.
 use super::{
     AppliedState, Core, Partition, PlacedBatch, ReadResult,
     checkpoint::{ArchivedEntry, Base},
@@ -24,8 +28,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 /// Approximate bytes of entries to read at once.
 pub(super) const READ_CHUNK: u64 = 256 << 10;
-/// Bytes that each record of a page counts for in addition to its content. Without them, a page of empty records would
-/// have no limit.
+/// Bytes that are added to the size of each record in a page. Without them, a page of empty records would have no limit.
 pub(super) const RECORD_OVERHEAD: u64 = 32;
 /// Pause between attempts to find a leader.
 const LEADER_POLL: Duration = Duration::from_millis(10);
@@ -185,8 +188,9 @@ impl Core {
         }
     }
 
-    /// Calls [`Core::read_index`] again while there is no leader, or the leader or the route to it changes. Gives up after the
-    /// length of an election, counted from the first failure. A leader that no majority answers has waited for that long already.
+    /// Calls [`Core::read_index`] again while there is no leader, or the leader or the route to it changes. Gives up after the length of
+    /// an election, counted from the first failure. A leader that is cut off from its majority gives up at once, because it has waited
+    /// that long already.
     async fn read_index_in_time(&self) -> Result<LogId, LogError> {
         let mut failed_at = None;
         loop {
@@ -241,7 +245,7 @@ impl Core {
             self.wake();
         }
 
-        // No earlier answer of the followers counts.
+        // No lease read: only answers that the followers give after this call confirm the leadership.
         let read_index = LinearizerOption::new(Some(Duration::ZERO), !self.withholds_heartbeats());
         match self.raft.get_read_linearizer(read_index.with_wait_timeout(self.answer_limit())).await {
             Ok(linearizer) => Ok(raft::from_log_id(linearizer.read_log_id().log_id())),
@@ -329,7 +333,7 @@ impl Core {
         Ok(true)
     }
 
-    /// The effects of the command batch in an applied entry.
+    /// The effects (the data for the service's state machine) of the command batch in an applied entry.
     pub(super) async fn effects_at(self: &Arc<Self>, index: u64) -> Result<Bytes, LogError> {
         let missing = || LogError::Unavailable(format!("{}: entry {index} is no command batch", self.name()));
         if index >= self.applied.next_index() {

@@ -1,5 +1,8 @@
 //! Repairs the archive of this replica from other replicas, and serves their repairs.
 //!
+//! The *archive* is a file with the entries that are kept from a purged log, in blocks with checksums. Every replica encodes an entry in
+//! the same way, so another one can compute a damaged block from its own log or archive.
+//!
 //! **Invariant** (R10): a repair writes only bytes that have the length and the checksum in the archive's index.
 use super::{
     Core, Partition,

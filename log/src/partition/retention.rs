@@ -4,14 +4,16 @@
 //!   purged entries │ base │ trimmed records │ start ... records ... end
 //! ```
 //!
-//! The leader *trims*: it appends an entry that moves the start to a trim point, and every replica refuses reads below it. Then each
-//! replica *purges* by itself: it makes a checkpoint the *base*, and removes the entries up to it. If it has no checkpoint near the start,
-//! it computes one by a replay. The WAL then frees the space.
+//! The leader *trims*: it appends an entry that moves the start to a *trim point* (a position whose time and size are known), and every
+//! replica refuses reads below it. Then each replica *purges* by itself: it makes a checkpoint the *base*, and removes the entries up to
+//! it. If it has no checkpoint near the start, it computes one by a *replay*: it applies the log to a copy of the old base. The WAL then
+//! frees the space.
 //!
-//! If most of a log is bookkeeping, the replica *compacts* it: the base moves beyond the start, and gets an archive with the records
-//! before it. When these are trimmed, the archive is written again without them, until it is empty.
+//! If most of a log is *bookkeeping* (cursor commits, rejected batches, blank entries of elections), the replica *compacts* it: the base
+//! moves beyond the start, and gets an archive with the records before it. When these are trimmed, the archive is written again without
+//! them, until it is empty.
 //!
-//! **Invariant**: only accepted records count towards a retention. So commits, refusals and elections never shorten it.
+//! **Invariant**: only accepted records count towards a retention. So bookkeeping never causes records to be deleted earlier.
 //! **Invariant** (R55): a majority of the clocks confirms both when a record was appended, and that its retention is over.
 //! **Invariant**: the base, its archive and the log after it have all records from the start on. So they are all that a new replica needs.
 //! **Invariant** (R37): a checkpoint is read back, with its table, just before it becomes the base.
@@ -37,9 +39,9 @@ use std::{
     time::Duration,
 };
 
-/// A replay is worth its cost if it purges one byte for this many that stay.
+/// A replay is worth its cost if the purged bytes are at least the kept bytes divided by this number.
 const KEPT_PER_REPLAYED: u64 = 4;
-/// A slow backup or replica may hold back one byte for this many that stay.
+/// A slow backup or replica may delay the purge of at most the kept bytes divided by this number.
 const KEPT_PER_HELD: u64 = 2;
 /// A compaction is worth its cost if it removes this many bytes for each one that it copies.
 const REMOVED_PER_COPIED: u64 = 2;
@@ -219,7 +221,7 @@ impl Partition {
         (ahead > MAX_AHEAD).then_some(RetentionDelay::Clock(ahead))
     }
 
-    /// Whether the last records do not age yet, because no batch with a confirmed time has followed them.
+    /// Whether the last records do not age yet, because no batch has followed them whose time a majority of the clocks confirms.
     fn has_unconfirmed_records(&self) -> bool {
         // In this order, so that records which are applied in between do not seem unconfirmed.
         self.end_at(|_| true) > self.end_at(|time| time != UNCONFIRMED)
@@ -264,9 +266,10 @@ impl Partition {
         self.core.propose_change(CursorChange::trim(offset), Intent::Apply)?.await.map(drop)
     }
 
-    /// Moves the start of this replica alone, to `limit` at most. On a full disk the trim may be behind entries that do not fit.
+    /// Moves the start of this replica alone, to `limit` at most. A replica with a full disk needs this: it may never get the leader's
+    /// trim, because it cannot write the entries before it.
     pub(crate) fn trim_alone(&self, retention: Retention, limit: Offset) {
-        // One step more, so that the leader's trim goes at least as far.
+        // Keeps a little more than the retention asks for, so that the leader's trim goes at least as far.
         let bytes = retention.bytes.map(|bytes| bytes.saturating_add(bytes.div_ceil(SIZE_STEPS)));
         let expired = self.expired_offset(Retention { bytes, ..retention });
         self.core.applied.raise_start(expired.unwrap_or_default().min(limit));
@@ -334,7 +337,8 @@ impl Partition {
         checkpoints.remove_excess_keys(core.id, &core.applied).await?;
 
         let may_wait = !(rules.is_low || rules.is_over_budget && self.excess_bytes() > 0);
-        // A leader postpones a purge while a follower is being sent these entries. With ever later bases it might never be done.
+        // openraft postpones a purge while a follower is being sent these entries. Choose no later base until that purge is done, or it
+        // might be postponed forever.
         let first = core.applied.base().map_or(0, |base| base.index);
         if first != log.purged_durably().map_or(0, |purged| purged.index + 1) && self.leader_term().is_some() {
             if !may_wait {
@@ -416,7 +420,7 @@ impl Partition {
             return Ok(None);
         }
 
-        // Before its first event, a service has no records either. But its command batches are history.
+        // A service without events has no records, so its log seems to be trimmed. But its command batches must be kept.
         let loses_history = |at: &CheckpointSummary| rules.keeps_history && at.end == 0 && at.eventless_bytes > 0;
         let is_usable = |at: &CheckpointSummary| {
             let is_needed = at.end > applied.start() || loses_history(at) || applied.needs_entries_up_to(at.last.index);
@@ -444,7 +448,7 @@ impl Partition {
         }
     }
 
-    /// Prepares a base at the next entry, whose archive lacks the entries up to `goal`.
+    /// Prepares a new base one entry after the current one, with an archive that leaves out the entries up to `goal`.
     async fn shorten_archive(
         &self,
         rules: PurgeRules,
@@ -539,7 +543,8 @@ struct Compaction {
 
 impl Compaction {
     fn between(base: &CheckpointSummary, next: &CheckpointSummary, rules: PurgeRules, min_removed: u64) -> Self {
-        // A service with its whole history can be rebuilt. That is worth as much space again as its events take.
+        // The state of a service can be rebuilt as long as all its command batches are kept. So those without events stay, unless they
+        // take more space than the events.
         let events = next.log_bytes.saturating_sub(next.bookkeeping_bytes + next.eventless_bytes);
         let is_history_cheap = base.start.history == 0 && next.eventless_bytes <= events.max(min_removed);
         let keeps_history = rules.keeps_history || is_history_cheap;

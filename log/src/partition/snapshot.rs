@@ -1,4 +1,5 @@
-//! Receives the base of the leader, which sends it if this replica lacks entries that are purged there.
+//! Receives a Raft snapshot. The leader sends one if it has purged entries that this replica lacks. The snapshot is the leader's *base*:
+//! the checkpoint after which its log begins.
 use super::{Partition, checkpoint::snapshot_bytes};
 use crate::{raft, wal::Space};
 use corduroy_proto::v1 as pb;

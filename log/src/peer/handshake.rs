@@ -5,30 +5,31 @@
 //! that comes back with another incarnation has lost its disk, and with it votes and entries it had confirmed. It is
 //! refused with that reason.
 //!
-//! A data directory restored from a backup is as bad as a lost one. Two numbers never decrease over a node's life: its
-//! boot epoch, and the sequence number of the last WAL frame that is on disk. Every handshake and every packet carries
-//! the latter, in both directions, because a leader counts its own disk for a majority just like a follower's. A node
-//! whose handshake has a lower number than its peers have seen is refused like one that lost its disk. Peers remember
-//! both numbers in memory, and write them to disk with every boot and every [`SAVE_INTERVAL`] frames.
+//! A data directory restored from a backup is as bad as a lost one. Two numbers never decrease over a node's life: its *boot
+//! epoch*, which counts its starts, and `confirmed`, the sequence number of the last WAL frame (record) that is on disk. Every
+//! handshake and every packet carries `confirmed`, in both directions, because a leader counts its own disk for a majority just
+//! like a follower's. A node whose handshake has a lower number than its peers have seen is refused like one that lost its disk.
+//! Peers remember both numbers in memory, and write them to disk with every boot and every [`SAVE_INTERVAL`] frames.
 //!
 //! Once a process is accepted, its numbers are not compared again: its connections overtake each other, so a lower
 //! number may arrive after a higher one. For this reason a handshake carries the run id, a random number of the
 //! process. Another process with the same boot epoch runs on a copy of the directory, because an epoch is written to
 //! disk before use and used only once.
 //!
-//! A node that is refused because of its data must give up that data for good. So such a refusal needs a proof, which
-//! can only be made with the incarnation that the refused node knows for the refusing one. This protects against
-//! accidents, such as two clusters with the same id, or a program that listens at the address of a node that is down.
-//! It does not stop an attacker, who can learn incarnations from handshakes. TLS does: then a handshake counts only if
-//! it comes from the node that is proven to be at the other end.
+//! A node that is refused because of its data must give up that data for good. So such a refusal needs a proof: a hash that is
+//! keyed with the incarnation of the refusing node. The refused node checks it against the incarnation that it has stored for that
+//! peer. This protects against accidents, such as two clusters with the same id, or a program that listens at the address of a node
+//! that is down. It does not stop an attacker, who can learn incarnations from handshakes. TLS does: with it, a handshake counts
+//! only if it names the node in the certificate of the other end.
 //!
-//! A node that has left the cluster is told so with such a proof, too. It halts, but its data is not marked.
+//! A node that has left the cluster is told so with such a proof, too. It halts, but its data directory is not marked as lost.
 //!
-//! A node that was down learns of later members only from the log, perhaps from these members alone. So it accepts
-//! callers with an id above all that it knows, and remembers nothing about them. They must have joined the cluster: one
-//! that is configured, and still asks whether its id is free, would start a Raft group of its own.
+//! A node that was down learns of new members only from the log, and the new members may be the only ones that can send it. So it
+//! accepts callers with an id above all that it knows, and remembers nothing about them. Such a caller must state that it has
+//! joined the cluster. A node that was only added to a configuration is refused: once accepted by all, it would start a Raft group
+//! of its own.
 //!
-//! **Invariant**: what a handshake teaches about a peer is on disk before the peer is accepted.
+//! **Invariant**: new facts about a peer from its handshake are on disk before the peer is accepted.
 use super::MemberList;
 use crate::{
     halt::Halt,
@@ -42,8 +43,8 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-/// The oldest version of the protocol between nodes that this build speaks. Raise it only when no supported build
-/// needs it, because that ends rolling upgrades from those.
+/// The oldest version of the protocol between nodes that this build speaks. Raise it only when no supported build needs the old
+/// version: builds without a common version refuse each other, which prevents a rolling upgrade.
 pub(crate) const PROTOCOL: u32 = 19;
 /// The newest version. Raise it for every new kind or field of an entry or a snapshot, and for every change of how
 /// entries are applied. Write what is new only once `Log::protocol` has reached it.
@@ -174,13 +175,14 @@ impl PeerDirectory {
         }
     }
 
-    /// Checks the handshake of a caller. After `Ok`, the new facts about the caller are on disk. `proven`: the node that
-    /// is proven to be the caller, if the world proves nodes.
+    /// Checks the handshake of a caller. After `Ok`, the new facts about the caller are on disk. `proven`: the caller's node id
+    /// according to the transport (its TLS certificate). `None` if the transport does not authenticate.
     pub(crate) async fn check_hello(&self, hello: &Hello, proven: Option<NodeId>) -> Result<NodeId, HandshakeError> {
         let Some(handshake) = &hello.handshake else {
             return refuse(Refusal::WrongProtocol, "the caller did not identify itself".into());
         };
-        // This check comes first: the others remember what the node says, and some of their refusals cost the node its data.
+        // This check comes first: the later checks store what the caller says, and some of their refusals make a node give up its
+        // data.
         if let Some(proven) = proven.filter(|proven| *proven != handshake.node) {
             return refuse(Refusal::UnknownNode, format!("node {proven} claims to be node {}", handshake.node));
         }

@@ -11,7 +11,8 @@ use tokio::sync::mpsc;
 
 /// Time limit for connecting, for the question, and for the answer to a check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time limit for the answer to a join request. The member may wait for the end of a dead connection, and for leaders.
+/// Time limit for the answer to a join request. The member may wait for the connection to a replaced node to time out, and for that
+/// node's partitions to elect leaders.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a member has not admitted this node.
@@ -84,11 +85,13 @@ async fn ask(net: &Arc<dyn Net>, address: &str, question: Body, timeout: Duratio
     first_message(answer).map_err(|error| AskError::Lost(address.into(), error))
 }
 
-/// Answers the members that look for this newcomer at its address. Runs until it is dropped.
+/// Answers the members that check who listens at this newcomer's address, with its incarnation (the random id of its data
+/// directory). Runs until it is dropped.
 pub(crate) async fn answer_checks(mut callers: mpsc::Receiver<Connection>, incarnation: Bytes) -> Infallible {
     while let Some(caller) = callers.recv().await {
         let incarnation = incarnation.clone();
-        // One task per caller, so that a silent caller delays no other. Members also call for the node that had this address.
+        // One task per caller, so that a silent caller delays no other. Members also connect here to reach the node that had this
+        // address before.
         drop(world::spawn(async move {
             let Connection { outgoing, mut incoming, .. } = caller;
             let question = world::timeout(CHECK_TIMEOUT, incoming.next()).await;

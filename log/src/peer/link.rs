@@ -3,6 +3,9 @@
 //! There are two links to each member: one for consensus, whose messages are small, and one for entries and appends,
 //! which may be large. So votes and heartbeats never wait behind entries (R61). If the application calls other nodes
 //! ([`crate::calls`]), a third link carries these calls.
+//!
+//! A *session* is one open connection of a link. A *run id* is the random number by which a process identifies itself in
+//! handshakes.
 use super::{
     OnConnect,
     handshake::{HandshakeError, PeerDirectory, ends_node},
@@ -145,8 +148,8 @@ impl Link {
         self.retry_now.notify_one();
     }
 
-    /// Records whether the peer is connected. Only the consensus link does so. Called with a locked state, so that a
-    /// link changes nothing after its end.
+    /// Records whether the peer is connected. Only the consensus link does so. The caller holds the lock on the state, so a link
+    /// that was stopped cannot overwrite the value.
     fn set_connected(&self, connected: bool) {
         if self.purpose == Purpose::Consensus {
             self.shared.vitals.set_connected(self.peer(), connected);
@@ -181,7 +184,8 @@ impl Link {
         }
     }
 
-    /// Sends the heartbeat of quiet groups. Returns those that the peer refuses. `None`: it does not answer.
+    /// Sends the one heartbeat for all quiet (idle) groups. Returns the groups that cannot be quiet at the peer. `None`: it does
+    /// not answer.
     pub(crate) async fn send_quiet_heartbeat(&self, groups: &[QuietGroup]) -> Option<Vec<QuietGroup>> {
         let heartbeat = peer_request::Body::QuietHeartbeat(encode_groups(groups));
         let answer = self.request(PartitionId::default(), heartbeat, QUIET_TIMEOUT).await;

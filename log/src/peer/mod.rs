@@ -13,12 +13,12 @@
 //! larger, not more frequent. A node that is not a member yet asks for that with messages of its own ([`joining`]).
 //! All connections go the way that the [`router`] has chosen for their peer.
 //!
-//! Replication uses *virtual streams*: opened, fed in order, acknowledged cumulatively. The heartbeats of all groups
-//! are one message ([`beats`]). Everything else is a request with an id and a deadline.
+//! Replication uses one *virtual stream* per partition within a connection. Its appends arrive in order, and are acknowledged
+//! cumulatively. The heartbeats of all groups are one message ([`beats`]). Everything else is a request with an id and a deadline.
 //!
-//! **Invariant**: no Raft message passes before both ends have agreed on cluster, node ids, incarnations and boot
-//! epochs ([`handshake`]). A response belongs to the connection it came on. A response of an earlier boot of a peer
-//! cannot arrive, because its connection died with that boot.
+//! **Invariant**: no Raft message passes before both ends have agreed on cluster, node ids, incarnations (the random ids of their
+//! data directories) and boot epochs (their counts of starts): see [`handshake`]. A response belongs to the connection it came on.
+//! A response of an earlier boot of a peer cannot arrive, because its connection died with that boot.
 //!
 //! Limits: on a stream, at most 64 appends and 8 MiB wait for an ack. A connection accepts entries while less than 8
 //! MiB wait on it. A node accepts entries while fewer bytes than its budget are not yet on disk. Requests have
@@ -60,10 +60,10 @@ pub(crate) trait MemberList: Send + Sync {
     /// The members whose address another node has taken.
     fn replaced(&self) -> BTreeSet<NodeId>;
 
-    /// When the node left the cluster.
+    /// When the node left the cluster. `None`: it has not left.
     fn removed(&self, node: NodeId) -> Option<Timestamp>;
 
-    /// Whether this node has joined the running cluster.
+    /// Whether this node has joined a running cluster, and is not one of the nodes with which the cluster began.
     fn has_joined(&self) -> bool;
 
     fn contains(&self, node: NodeId) -> bool {

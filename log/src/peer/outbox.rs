@@ -1,11 +1,12 @@
-//! Packs waiting messages into packets. Each packet also tells how much this node has on disk.
+//! Packs waiting messages into packets. Each packet also has `confirmed`, the sequence number of this node's last WAL record on
+//! disk. Peers use it to detect a data directory that was rolled back (`handshake`).
 //!
 //! ```text
 //!   send ─┬─ the connection is idle ─────────▶ packet of one message ──┬─▶ connection
 //!         └─▶ queue ─▶ writer task ─▶ packet of all waiting messages ──┘
 //! ```
 //!
-//! Entries, and appends at other nodes, wait for room before they are queued ([`Outbox::poll_room`]), so a slow
+//! Entries, and appends that are forwarded to a leader, wait for room before they are queued ([`Outbox::poll_room`]), so a slow
 //! connection delays them instead of filling memory. All other messages are few: an ack per append, and a request per
 //! vote, heartbeat, read or call, whose callers limit how many are in progress.
 use super::handshake::PeerDirectory;
@@ -34,9 +35,9 @@ const OVERHEAD: usize = 64;
 /// Maximum number of elements in a list message (heartbeats, death reports).
 pub(crate) const MAX_LISTED: usize = 1024;
 
-/// Every packet is within the receiver's limit on elements. The packet was not full before its last message. Every
-/// `OVERHEAD` bytes count for at most two elements (a message, and its append or list element), and the last message
-/// may have the maximum length.
+/// Proves that no packet exceeds the receiver's limit on elements. Before its last message, a packet has less than `PACKET_BYTES`,
+/// and every `OVERHEAD` bytes of that are at most two elements (a message, and its entry or list element). The last message adds at
+/// most `APPEND_ENTRIES` or `MAX_LISTED` more.
 const _: () = assert!(2 * (PACKET_BYTES / OVERHEAD + 1) + APPEND_ENTRIES <= packet::MAX_ELEMENTS);
 const _: () = assert!(2 * (PACKET_BYTES / OVERHEAD + 1) + MAX_LISTED < packet::MAX_ELEMENTS);
 

@@ -1,4 +1,5 @@
-//! The links to all other members, which come and go with them.
+//! The links (connections that reopen after a loss) to all other members. They are started and stopped as members join and leave.
+//! This is also where a node broadcasts its own state to its peers.
 use super::{
     MemberList, OnConnect,
     handshake::PeerDirectory,
@@ -77,8 +78,8 @@ impl Peers {
         Arc::new(peers)
     }
 
-    /// Starts links to new members, and ends those to nodes that left or whose address has changed. The latter count as
-    /// disconnected when this returns.
+    /// Starts links to new members, and ends those to nodes that left or whose address has changed. The peers of ended links count
+    /// as disconnected when this returns.
     pub(crate) fn update(&self) {
         let others = reachable(self.members.all(), &self.members.replaced(), self.shared.directory.me());
         let mut current = self.current();
@@ -165,7 +166,7 @@ impl Peers {
         self.bulk(node)?.trouble()
     }
 
-    /// Sends this node's condition to every peer.
+    /// Sends this node's condition (disk space, overdue writes, wrong clock, shutdown) to every peer.
     pub(crate) fn announce(&self, condition: Condition) {
         self.sessions().iter().for_each(|session| session.send_condition(condition));
     }
@@ -182,7 +183,7 @@ impl Peers {
         self.sessions().iter().for_each(|session| leaders.send_own(|list| session.send_leaderships(list)));
     }
 
-    /// Sends this node's death report to every peer.
+    /// Sends every peer the list of processes that this node believes dead.
     pub(crate) fn announce_deaths(&self, gone: &ProcessesGone) {
         self.sessions().iter().for_each(|session| session.send_death_report(gone.clone()));
     }
@@ -217,8 +218,8 @@ impl Peers {
     }
 }
 
-/// The other members that can be reached: not replaced ones whose address another node has. Any other member stays: the
-/// second node with its address may have registered a wrong one.
+/// The members to connect to: all others, except a replaced member whose address a newer node has. A member that shares its address
+/// but was not replaced is kept, because the newer node may have registered a wrong address.
 fn reachable(members: Vec<NodeAddress>, replaced: &BTreeSet<NodeId>, me: NodeId) -> BTreeMap<NodeId, NodeAddress> {
     let latest: BTreeMap<String, NodeId> = members.iter().map(|node| (node.peer.clone(), node.id)).collect();
     let is_there = |node: &NodeAddress| latest[&node.peer] == node.id || !replaced.contains(&node.id);

@@ -1,4 +1,5 @@
-//! The lists in quiet heartbeats and their answers.
+//! Encodes the lists of groups in quiet heartbeats and their answers. A *quiet heartbeat* is one message for all idle Raft groups
+//! that two nodes share, with the partition id and last log id of each (`partition::quiet`).
 use crate::{
     id::{LogId, PartitionId},
     vitals::QuietGroup,
@@ -6,7 +7,7 @@ use crate::{
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint};
 
-/// More than a node can have partitions.
+/// Groups in one list, at most.
 const MAX_GROUPS: usize = 8192;
 
 pub(crate) fn encode_groups(groups: &[QuietGroup]) -> Bytes {

@@ -1,7 +1,8 @@
-//! Decides over which route this node reaches a peer. `router` measures and acts.
+//! Decides over which route this node reaches a peer: directly, or by a *detour* through another node. `router` sends the pings and
+//! acts on the decisions. A *silence* is a time in which the pings get no answer.
 //!
-//! **Invariant**: a route is left only for one that has answered while it did not. So a peer that is paused, busy or far away keeps its
-//! route, and no time limit has to fit the network.
+//! **Invariant**: a silent route is left only for another one that has answered in the meantime. So a peer that is paused, busy or
+//! far away keeps its route, and no time limit has to fit the network.
 use crate::id::NodeId;
 use std::time::Duration;
 
@@ -19,11 +20,12 @@ const MAX_DETOUR: Duration = Duration::from_secs(32);
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// A peer whose pings take this long is slow: it is far away, or one of both nodes is overloaded.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(50);
-/// Round trips of a ping that a message of a Raft group may take. It waits in more queues of both nodes.
+/// The extra time that Raft groups wait for a slow peer, in round trips of a ping. A Raft message takes longer than a ping, because
+/// it waits in more queues on both nodes.
 const PATIENCE_ROUND_TRIPS: u32 = 8;
 const MAX_PATIENCE: Duration = Duration::from_secs(10);
 
-/// The way of all connections to one peer.
+/// The path that all connections to one peer take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Route {
     #[default]
@@ -50,7 +52,7 @@ pub(super) struct RouteState {
     answered_at: Option<Duration>,
     /// The longest of the recent round trips. It fades by a tenth with each answer.
     round_trip: Duration,
-    /// The other connections were ended during the present silence.
+    /// The connections to the peer, except that for pings, were ended during the present silence.
     is_given_up: bool,
     /// When the last silence ended.
     silence_ended_at: Option<Duration>,
@@ -58,7 +60,7 @@ pub(super) struct RouteState {
     replaced_at: Option<Duration>,
     /// When `route` was chosen.
     chosen_at: Duration,
-    /// How long the last detour was to be used. Zero: there was none.
+    /// How long the last detour had to be used before the direct route was tried again. Zero: there was none.
     detour_time: Duration,
 }
 
@@ -97,7 +99,8 @@ impl RouteState {
         }
     }
 
-    /// Whether this route should win if several answer: the direct one, or any other than one that has fallen silent.
+    /// Whether an attempt at `route` gets a head start. While there is a connection for pings, every route except the current one
+    /// does. Otherwise the direct route does.
     pub(super) fn prefers(&self, route: Route) -> bool {
         if self.answered_at.is_some() { route != self.route } else { route == Route::Direct }
     }
@@ -115,7 +118,8 @@ impl RouteState {
         self.is_given_up = false;
     }
 
-    /// Gives up a peer that has fallen silent, once, if `is_replaced` says so. Returns whether the other connections must end.
+    /// Returns whether the connections to the peer must end now: it has fallen silent, and `is_replaced` says that another node has
+    /// succeeded it as a leader. Returns `true` once per silence.
     pub(super) fn give_up(&mut self, now: Duration, is_replaced: impl FnOnce() -> bool) -> bool {
         let gives_up = self.answered_at.is_some() && !self.answers(now) && !self.is_given_up && is_replaced();
         self.is_given_up |= gives_up;
@@ -130,8 +134,9 @@ impl RouteState {
         self.change(Route::Direct, now)
     }
 
-    /// Takes a route on which a new connection has answered. Returns whether the other connections must be replaced: also on the same
-    /// route, if the old connection for pings is silent. A firewall may have forgotten all of them.
+    /// Switches to a route on which a new connection for pings has answered. Returns whether the other connections must be
+    /// replaced. They must even if the route is the same, if the old connection for pings had fallen silent: a firewall may have
+    /// dropped the state of all of them.
     pub(super) fn choose(&mut self, route: Route, now: Duration) -> bool {
         self.end_silence(now);
         let has_replaced_one = self.answered_at.replace(now).is_some();

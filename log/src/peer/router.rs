@@ -1,4 +1,6 @@
-//! Opens all connections to the peers: directly, or through a third node while the direct link is broken (decision 30).
+//! Opens all connections to the peers: directly, or through a third node while the direct link is broken
+//! (`docs/decisions/0030-detours.md`). On such a *detour* the third node *relays* the bytes of a *tunnel*, which is a connection
+//! between the two ends.
 //!
 //! ```text
 //!   links, feeds ── connect ──▶ Router ── direct ──────────────────────────────▶ peer
@@ -9,7 +11,8 @@
 //! Nothing above this module knows of routes. When a route changes, its connections end as if they were lost, and their owners connect
 //! again. Each answer to a ping lists the members that its sender does not reach, so a node that is down causes no attempts at a detour.
 //!
-//! The node in between uses its own route, so a detour can be longer. That is tried only if no node has a link to both ends.
+//! The node in between uses its own route to the peer, which may be a detour too. Such a node is chosen only if none has a direct
+//! link to both ends.
 //!
 //! **Invariant**: a detour has at most [`MAX_RELAYS`] nodes in between. They connect only to members, and pass on only the bytes of a tunnel.
 use super::{
@@ -46,7 +49,7 @@ use tokio::sync::{mpsc, oneshot};
 const PING_INTERVAL: Duration = Duration::from_millis(200);
 /// Pings that may wait for their answers.
 const MAX_PINGS: usize = 32;
-/// The first ping on a connection, and then one in this many, is larger than a packet of an Ethernet. So is its answer. A link with a
+/// The first ping on a connection, and then one in this many, is larger than an Ethernet frame. So is its answer. A link with a
 /// wrong MTU passes only small packets.
 const PINGS_PER_LARGE_ONE: u64 = 5;
 static PADDING: [u8; 2000] = [0; 2000];
@@ -56,13 +59,16 @@ const PROBATION_PINGS: u32 = 5;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// An attempt at a route that is not preferred begins this much later.
 const HEAD_START: Duration = Duration::from_millis(100);
-/// A peer that was paused answers on all routes at once. So the old route gets this much more time, and a round trip of the new one.
+/// A peer that was paused answers on all routes at once. So a new route that has answered is only taken if the old one stays silent
+/// for this long, plus a round trip of the new one.
 const GRACE: Duration = Duration::from_millis(20);
-/// Detours that are begun at once. With two, one more broken link causes no delay.
+/// Detours that are tried at the same time. With two, there is no delay if one of them has a broken link too.
 const DETOURS_AT_ONCE: usize = 2;
-/// Nodes between the ends of a detour. A node may reach a majority through one other node, and the leader may need one more to reach that.
+/// Nodes between the ends of a detour, at most. One is not enough: a node may reach the majority only through another node, and the
+/// path from there to the leader may be a detour too.
 const MAX_RELAYS: u32 = 3;
-/// Connections that this node relays at a time. Each needs one of the files that are reserved for the log. A broken link needs ten.
+/// Connections that this node relays at a time. Each uses one of the file descriptors that are reserved for the log. One broken
+/// link causes ten relayed connections.
 const MAX_RELAYED: u64 = 256;
 
 /// The routes to all other members.
@@ -102,7 +108,7 @@ pub(crate) enum TunnelError {
     Failed(NetError),
 }
 
-/// A value whose end others can wait for.
+/// Dropping this resolves all clones of its future `end`.
 struct Lifetime {
     _alive: oneshot::Sender<()>,
     end: End,
@@ -338,7 +344,7 @@ async fn pass_on(mut from: BoxStream<'static, Result<Packet, NetError>>, to: mps
     }
 }
 
-/// The packets of a connection, which is lost at `end`.
+/// The packets of a connection until `end` resolves. Then the connection is reported as lost.
 fn until(
     end: End,
     incoming: BoxStream<'static, Result<Packet, NetError>>,
@@ -411,7 +417,8 @@ impl Probe {
         }
     }
 
-    /// Pings for some time. `None`: an answer took much longer than `usual`, as it does after a lost packet.
+    /// Tests the direct route with several pings before it replaces a working detour. `None`: an answer took much longer than
+    /// `usual`, as it does after a lost packet.
     async fn pass_probation(&mut self, to: NodeId, usual: Duration) -> Option<()> {
         for _ in 0..PROBATION_PINGS {
             world::sleep(PING_INTERVAL).await;
@@ -421,7 +428,7 @@ impl Probe {
         Some(())
     }
 
-    /// Waits for the next answer. `None`: the connection is lost, or does not end at this node.
+    /// Waits for the next answer. `None`: the connection is lost, or another node than `from` has answered.
     async fn answer(&mut self, from: NodeId) -> Option<Answer> {
         let Body::Pong(pong) = first_message(self.connection.incoming.next().await).ok()? else { return None };
         let round_trip = self.pings.pop_front()?.elapsed();

@@ -68,7 +68,7 @@ impl Session {
         Some(AppendStream { session: self.clone(), id, unopened: Some(partition), acks })
     }
 
-    /// Sends this node's condition.
+    /// Sends this node's condition: disk space, overdue writes, wrong clock, shutdown.
     pub(crate) fn send_condition(&self, condition: Condition) {
         let space = match condition.space {
             Space::Plenty => DiskSpace::Plenty,
@@ -89,7 +89,7 @@ impl Session {
         self.outbox.send(Body::Leaderships(list));
     }
 
-    /// Sends this node's death report.
+    /// Sends the list of processes that this node believes dead.
     pub(crate) fn send_death_report(&self, gone: ProcessesGone) {
         self.outbox.send(Body::Gone(gone));
     }
@@ -185,8 +185,8 @@ impl Drop for PendingBeat<'_> {
 pub(crate) struct AppendStream {
     session: Arc<Session>,
     id: u64,
-    /// The partition, until the first append. Only then the peer learns of the stream: a peer that does not run the
-    /// partition refuses the stream at once, which would end openraft's pause before the next attempt.
+    /// The partition, until the first append. The peer is told of the stream only with that append. If it were told earlier and did
+    /// not run the partition, its immediate refusal would cut short openraft's backoff.
     unopened: Option<PartitionId>,
     acks: mpsc::UnboundedReceiver<AppendAck>,
 }

@@ -1,4 +1,4 @@
-//! Times the entries of a leader: from their append to their commit, and on to their apply.
+//! Measures two latencies of a leader's entries, for metrics: from append to commit, and from commit to apply.
 use crate::{
     id::{LogId, NodeId, Term, Vote},
     telemetry::Telemetry,

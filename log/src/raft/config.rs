@@ -18,13 +18,14 @@ pub(crate) fn config(cluster: String, timing: &Timing) -> Result<Arc<RaftConfig>
         // A restarted leader would campaign at once, and in all of its groups, although others lead them by now.
         enable_leader_restore: Some(false),
         enable_pre_vote: Some(true),
-        // openraft's probe would take a quiet group for one without a majority. `Core::withholds_heartbeats` replaces the probe.
+        // openraft sees no heartbeats of a quiet (idle) group, so its probe would conclude that the majority is lost.
+        // `Core::withholds_heartbeats` replaces the probe.
         quorum_loss_probe_interval: None,
         broadcast_submitted_on_append: Some(true),
         max_payload_entries: APPEND_ENTRIES as u64,
         max_append_entries: Some(4096),
         snapshot_policy: SnapshotPolicy::Never,
-        // The snapshot is the base, which retention chooses. The log begins exactly after it.
+        // The snapshot is the checkpoint that retention chooses (the base). The log begins exactly after it.
         max_in_snapshot_log_to_keep: 0,
         purge_batch_size: 1,
         ..RaftConfig::default()

@@ -81,8 +81,8 @@ impl LogStore {
         }
     }
 
-    /// As [`LogStore::read_repaired`], but entries that are not in memory are read on a blocking thread. A new replica gets
-    /// the log from its first entry, and its leader has heartbeats to send meanwhile.
+    /// As [`LogStore::read_repaired`], but entries that are not in memory are read on a blocking thread. So a leader can send heartbeats
+    /// while it reads its whole log for a new replica.
     pub(crate) async fn read_in_background(
         &self,
         range: Range<u64>,

@@ -1,4 +1,7 @@
 //! openraft's network, over the connections between nodes.
+//!
+//! Entries go to each follower on a replication stream; heartbeats of all groups share messages. A replica that lacks purged entries gets
+//! the *base* as its snapshot: the checkpoint after which the leader's log begins.
 use super::{
     convert::{
         append_to_wire, check_consecutive, from_log_id, from_vote, heartbeat_to_wire, log_id_from_wire, log_id_to_wire,
@@ -175,8 +178,8 @@ impl PeerClient {
         unreachable(&PeerError::Unavailable(self.target, "it lacks entries that are being purged".into()))
     }
 
-    /// The time to wait before an append may be sent, because the target has no vote and copies old entries. `None`: it
-    /// may be sent now. Newer entries are never delayed, so the target catches up even if appends exceed the limit.
+    /// The time to wait before an append may be sent. `None`: send it now. The rate is limited only for a learner that copies old entries.
+    /// Newer entries are never delayed, so the target catches up even if appends exceed the limit.
     fn pause_before(&self, append: &pb::AppendBatch) -> Option<Duration> {
         let committed = append.commit.as_ref()?.index;
         let last_old = *self.last_old_entry.get_or_init(|| committed);
@@ -453,10 +456,12 @@ where
 
     /// Sends an append. Returns whether the connection has taken it.
     fn send(&mut self, mut append: pb::AppendBatch) -> Rpc<bool> {
-        // This check must follow the poll of the input, because openraft waits between its attempts inside the input.
+        // Check only after the input was polled: openraft's pause between attempts is inside that stream, so an earlier error would skip
+        // it.
         self.client.check_silent()?;
 
-        // openraft waits for the first answer of a stream. After it, an append without entries is only news for the follower.
+        // openraft waits for the first answer of a stream. Later appends without entries only tell the follower the commit index, so they
+        // need no answer.
         append.no_ack = append.entries.is_empty() && self.window.has_sent();
         match append.no_ack {
             true => self.window.sent_without_ack(),

@@ -1,4 +1,5 @@
-//! Sends the base of a log to a replica that lacks purged entries, in chunks.
+//! Sends a Raft snapshot, in chunks, to a replica that lacks purged entries. The snapshot is the *base*: the checkpoint after which this
+//! replica's log begins.
 use super::convert::{log_id_to_wire, vote_from_wire, vote_to_wire};
 use crate::{
     id::{LogId, NodeId, PartitionId, Vote},

@@ -1,6 +1,6 @@
 //! openraft's state machine: applies committed entries to the partition's [`AppliedState`].
 //!
-//! openraft's snapshot is the base of the log. It does not know of other checkpoints.
+//! openraft's snapshot is the *base*: the checkpoint after which the purged log begins. openraft does not know of other checkpoints.
 use super::{
     convert::{decode_membership, encode_membership, from_log_id, to_log_id},
     log_store::{LogStore, READ_BYTES},
@@ -28,8 +28,8 @@ pub(crate) struct StateMachine {
     checkpoints: Checkpoints,
 }
 
-/// The content of a snapshot. `None` stands for this replica's base, which is read only while it is sent: any error of the state machine
-/// would stop the group.
+/// The content of a snapshot. `None` stands for this replica's base, which the sender reads from disk itself: if the state machine read
+/// it, any read error would stop the Raft group.
 pub(crate) type SnapshotData = Option<Box<ReceivedSnapshot>>;
 type RaftSnapshot = SnapshotOf<TypeConfig, SnapshotData>;
 

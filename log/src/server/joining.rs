@@ -1,4 +1,5 @@
-//! The answer of a member to a node that wants to join.
+//! Answers a node that wants to join the cluster: checks its protocol version, cluster id and incarnation (the random id of its
+//! data directory), and lets `cluster::admission` decide.
 use super::ServerContext;
 use crate::{
     peer::{PeerDirectory, handshake::check_protocol, refused},

@@ -1,4 +1,4 @@
-//! The metrics of the log.
+//! The metrics of the log. Each doc comment is also the help text that is exported with the metric.
 declare_metrics! {
     /// Appends that this node has committed as leader, through any entrance. Without duplicates, events of services, and topics that begin with `_`.
     APPENDS: Counter "corduroy_appends_total" [];

@@ -66,7 +66,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Telemetry {
     pub(crate) fn new(recorder: Recorder) -> Self {
         recorder.describe(catalog::ALL);
-        // A counter that begins at 1 shows no increase.
+        // Export these counters at 0. If a counter first appears at 1, Prometheus does not see its first increase.
         for reason in ElectionReason::ALL {
             recorder.counter(&LEADER_CHANGES, &[reason.as_str()]).increment(0);
         }

@@ -1,4 +1,7 @@
 //! The changes that a view makes, collected until they are applied together with the view's position.
+//!
+//! A view is a read model in a key-value store with named *trees*. Its *position* in a partition says how far it has processed the log,
+//! and has the *sum* of the hashes of all its values there, by which lost data is detected.
 use super::position::{decode, encode, hash_of, partition_key, seal, unseal};
 use crate::{
     id::PartitionId,

@@ -1,4 +1,6 @@
 //! Checks whether the position of a view matches the partition's log. Pure functions.
+//!
+//! The *position* is the last entry that the view has processed, with the *log hash* there: a running hash over all entries up to it.
 use super::{RebuildReason, position::Position};
 use crate::{
     id::{LogId, PartitionId},
@@ -24,7 +26,7 @@ pub(super) struct LogFacts {
 pub(super) enum PositionCheck {
     /// The view can continue at its position.
     Matches,
-    /// The log has the entry but has not applied it yet, as after a restart. Until then the view is neither read nor
+    /// The log has the entry but has not applied it yet, as after a restart. Until the entry is applied, the view is neither read nor
     /// updated.
     Early,
     /// The view must be rebuilt.

@@ -1,5 +1,8 @@
 //! Views: read models that follow the log and can always be rebuilt from it, or from the state that is derived from it.
 //!
+//! A view keeps key-value pairs in named *trees*. Its *position* in a partition is the last entry that it has processed. The *log hash* is
+//! a running hash over all entries up to there.
+//!
 //! ```text
 //!   log up to the applied offset                  reads: wait until the view has what they must see
 //!        │                                                    ▲
@@ -11,7 +14,7 @@
 //!                                                    └─ otherwise ─▶ remove it, build a new one beside, rename
 //! ```
 //!
-//! The view of *states* (`states`) is a secondary index over the state that machines derive from their logs. It reads
+//! The view of *states* (`states`) is a secondary index over the state that state machines (of services) derive from their logs. It reads
 //! from the log which keys have changed, and everything else from the current state.
 //!
 //! A view belongs to a node. It covers the partitions this node hosts, each separately, in a store that guarantees
@@ -24,7 +27,7 @@
 //! does not match the log or has another format. That is not an incident: it is counted and logged in one line.
 //! **Invariant** (R44): no store is built under the name of a bad one. A new store has a name that was never used, and
 //! gets its final name when it has everything the log has.
-//! **Invariant** (R45): a view proves nothing. No decision reads one, and what a lookup finds is read from the log or
+//! **Invariant** (R45): a view is never trusted as the truth. No service decides by one, and a lookup reads its results from the log or
 //! the state.
 //! **Invariant**: a read is served once the view has everything below the offset that the read must see, and not
 //! before.

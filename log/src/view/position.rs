@@ -1,4 +1,7 @@
 //! The metadata in a view's store, and the checksums of its values.
+//!
+//! The metadata is the format version of the store, and for each partition a *position*: how far the view has processed its log. To *seal*
+//! a value is to put a checksum in front of it. A *tree* is a named key space of the store.
 use crate::{
     id::{LogId, Offset, PartitionId},
     wal::LogHash,

@@ -1,4 +1,4 @@
-//! Reading a view.
+//! Reads one partition's keys from the trees (named key spaces) of a view, and verifies the checksum of each value.
 use super::position::{decode, partition_key, unseal};
 use crate::{
     id::PartitionId,
@@ -7,7 +7,7 @@ use crate::{
 use bincode::Decode;
 use std::ops::Bound;
 
-/// The part of a view that belongs to one partition, between two batches. All data is verified when it is read.
+/// The part of a view that belongs to one partition. It does not change during a read. All data is verified when it is read.
 pub struct ViewReader<'a> {
     store: &'a dyn ViewStore,
     partition: PartitionId,

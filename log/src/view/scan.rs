@@ -1,4 +1,7 @@
-//! Verifies a whole store in steps: every value must match its checksum, and every partition its hash sum.
+//! Verifies the whole store of a view, in steps.
+//!
+//! Every value must match its checksum. The hashes of a partition's values must add up to the sum in its *position* (the record of how far
+//! the view has processed that partition), which detects lost and extra keys.
 use super::position::{POSITIONS, Position, partition_of, unseal};
 use crate::{
     id::PartitionId,

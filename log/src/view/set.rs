@@ -1,4 +1,6 @@
-//! The views of a node.
+//! The views of a node: starts one task (a *keeper*) for each view, and sends it partitions to follow and reads to serve.
+//!
+//! Each keeper publishes its progress on a `Board`, so that the status is available even while its store hangs.
 use super::{
     View, ViewReader, ViewStatus,
     keeper::{IsDeleted, Keeper, PendingRead, Request},

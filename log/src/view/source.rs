@@ -1,4 +1,8 @@
 //! Reads the log and the state of a partition for a view.
+//!
+//! A new view begins with a *walk* over what the log may no longer have. A view of the log walks over the *archive*: the entries that are
+//! kept up to the *base*, the checkpoint after which a purged log begins. A view of states walks over the current state of the partition's
+//! state machine (the *machine*). Then both follow the log.
 use super::{
     IndexedState, View, ViewInput,
     change::{BatchChanges, Change, PendingChanges},
@@ -271,7 +275,8 @@ impl ViewSource {
         Ok(progress.state_progress.walk.is_none())
     }
 
-    /// Sets the end of the entries whose effects the view may already have: it reads the state as it is now.
+    /// Records that the view may show the effects of all entries applied so far, because it reads the current state, which may be ahead of
+    /// its position.
     fn update_visible_end(&self, progress: &mut Progress) {
         progress.state_progress.visible_end = self.applied.position().next_index();
     }

@@ -1,4 +1,5 @@
-//! The view of states: a secondary index over the state that machines keep. It maps index keys to keys of the state.
+//! The view of states: a secondary index over the state that the state machines of services (*machines*) keep. It maps index keys to keys
+//! of the state.
 //!
 //! | tree | key | value |
 //! |---|---|---|
@@ -11,9 +12,9 @@
 //! continues in the log at the entry where the walk began; keys that changed during the walk are corrected by the
 //! entries after it. The view needs nothing that was purged.
 //!
-//! While it catches up, a view may show a later state of some keys than its position says, because the state is always
-//! read as it is now. The position stores up to which entry that is the case. The view is not read while less than that
-//! is applied, as after a power cut.
+//! While it catches up, a view may show a later state of some keys than its position says, because the state is always read as it is now.
+//! So the position also stores the last entry whose effects the view may show. If the replica has not applied that entry, as after a power
+//! cut, the view is not read until it has.
 use super::{
     Change, View, ViewInput, ViewReader,
     position::{decode, encode},

@@ -1,4 +1,6 @@
-//! Compares the wall clocks of the nodes, to tell the time without relying on one of them (R55). Pure functions.
+//! Compares the wall clocks of the nodes, so that no single wrong clock decides the time or makes data expire (R55). Pure
+//! functions. The result has two bounds: `earliest`, which a majority of the clocks has reached, and `latest`, which a majority has
+//! not passed.
 //!
 //! Every node sends its clock reading to the others once a second. A reading arrives late, never early, so of a peer's
 //! last readings the largest is nearest to the truth. Each is stored as its difference from this node's monotonic
@@ -14,11 +16,13 @@
 //! A reading tells what a clock has shown, and the clock may have been corrected since. So the bounds use all readings of a clock
 //! from the last seconds. Otherwise two clocks that are wrong one after the other would seem to be a majority.
 //!
-//! In a virtual machine that is paused, the monotonic clock stands still, too. Afterwards old readings seem recent, and confirm a time
-//! that is long past. The only sign is that the next reading of a peer has jumped ahead. So after such a jump all earlier readings are
-//! void, and the times that they may have confirmed are *in doubt*.
+//! In a virtual machine that is paused, the monotonic clock stands still, too. Afterwards old readings seem recent, so they
+//! *confirm* (accept as the present) a time that is long past. Records with that timestamp would expire too early. The only sign of
+//! the pause is that the next reading of a peer has jumped ahead. So after such a jump all earlier readings are ignored, and the
+//! times that they may have confirmed are *in doubt*.
 //!
-//! **Invariant**: while most clocks are right, the true time is within the bounds. A clock that is not heard agrees with nothing.
+//! **Invariant**: while most clocks are right, the true time is within the bounds. A clock that is not heard counts towards no
+//! majority.
 use crate::id::NodeId;
 use corduroy_proto::Timestamp;
 use std::{
@@ -29,10 +33,10 @@ use std::{
 
 /// How far a clock may be from the others', in microseconds.
 const MAX_DIFFERENCE: u64 = 2_000_000;
-/// Clocks that are further apart than this leave the time unknown, unless a majority has agreed before. It is longer than
-/// [`MAX_DIFFERENCE`], because services stop then.
+/// If no majority has agreed yet, and clocks are more than this many microseconds apart, the time is *disputed*. Services stop
+/// while it is, so this limit is much higher than [`MAX_DIFFERENCE`].
 const MAX_DISPUTE: u64 = 60_000_000;
-/// The largest of this many readings is what a peer's clock shows now.
+/// A peer's present time is estimated as the largest of this many latest readings.
 const READINGS: usize = 3;
 /// After this time without a reading a peer is ignored.
 const MAX_AGE: Duration = Duration::from_secs(10);
@@ -40,7 +44,8 @@ const MAX_AGE: Duration = Duration::from_secs(10);
 const HISTORY: Duration = Duration::from_secs(12);
 /// Time between two readings in the history of this node's clock.
 const OWN_INTERVAL: Duration = Duration::from_secs(1);
-/// How long before the last reading without a jump the doubt begins. Readings that were queued during a pause arrive after it.
+/// The times in doubt begin this long before the last reading without a jump. That reading may have been queued during the pause,
+/// and have arrived only after it.
 const DOUBT_MARGIN: Duration = Duration::from_secs(5);
 /// How long a doubt is reported. The leaders of partitions act on it within seconds.
 const DOUBT_LIFETIME: Duration = Duration::from_secs(60);
@@ -49,12 +54,13 @@ const DOUBT_LIFETIME: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterTime {
-    /// The best guess, which log time follows. It is this node's clock, unless that is wrong. Do not delete anything by it.
+    /// The best guess, from which leaders take the timestamps of batches. It is this node's clock, unless that is wrong. Do not use
+    /// it to decide on a deletion.
     pub estimate: Timestamp,
-    /// A majority of the clocks has reached this time. So what expires by it has expired. `None`: no majority is heard.
+    /// A majority of the clocks has reached this time. So a deadline before it has certainly passed. `None`: no majority is heard.
     pub earliest: Option<Timestamp>,
-    /// A majority of the clocks has not passed this time, and neither has this node's. So what begins at it does not begin too
-    /// early. `None`: no majority is heard.
+    /// A majority of the clocks has not passed this time, and neither has this node's. So a period that is counted from it does not
+    /// end too early. `None`: no majority is heard.
     pub latest: Option<Timestamp>,
     /// No majority has agreed since this node started, and the clocks that it hears are more than a minute apart. So the
     /// estimate may be off by that much.
@@ -64,7 +70,7 @@ pub struct ClusterTime {
 }
 
 impl ClusterTime {
-    /// Whether something that happens now can have this time, without seeming older than it is.
+    /// Whether `time` is a safe timestamp for something that happens now: it is at most `MAX_DIFFERENCE` before `latest`.
     pub(crate) fn confirms(&self, time: Timestamp) -> bool {
         self.latest.is_some_and(|latest| latest.0 <= time.0.saturating_add(MAX_DIFFERENCE))
     }
@@ -77,7 +83,7 @@ pub(crate) struct Clocks {
     peers: usize,
     readings: BTreeMap<NodeId, History>,
     own: History,
-    /// The time that a majority has last agreed on, as a [`Reading::distance`]. The monotonic clock carries it on.
+    /// The time that a majority has last agreed on, as a [`Reading::distance`]. In this form it advances with the monotonic clock.
     agreed: Option<i64>,
     /// When the last reading arrived that was not ahead of the agreed time.
     steady_at: Duration,
@@ -132,8 +138,8 @@ struct Span {
     latest: i64,
 }
 
-/// From the highest distance that a majority of the clocks has reached, to the lowest that a majority has not passed. Takes the
-/// span of each clock. `None`: the clocks are no majority.
+/// From the highest distance that a majority of the clocks has reached, to the lowest that a majority has not passed. `clocks` has
+/// the span of each clock. `None`: there are fewer than `majority` clocks.
 fn bounds(clocks: impl Iterator<Item = Span>, majority: usize) -> Option<Span> {
     let (mut lowest, mut highest): (Vec<i64>, Vec<i64>) = clocks.map(|span| (span.earliest, span.latest)).unzip();
     lowest.sort_unstable();
@@ -176,7 +182,8 @@ impl Clocks {
         history.record(wall, at);
     }
 
-    /// The times that this node has confirmed lately, and that may have been long past by then.
+    /// The timestamps that this node may have confirmed wrongly, if its machine was paused. `None`: no peer's clock has jumped
+    /// recently.
     pub(crate) fn times_in_doubt(&self, now: Duration) -> Option<RangeInclusive<Timestamp>> {
         let jump = self.last_jump.as_ref().filter(|jump| now.saturating_sub(jump.at) < DOUBT_LIFETIME)?;
         Some(jump.in_doubt.clone())
@@ -198,13 +205,13 @@ impl Clocks {
         Some(own.saturating_sub(own.clamp(low, high)))
     }
 
-    /// The time at which this node's wall clock shows `wall`, and its monotonic clock `now`.
+    /// Computes the cluster's time. `wall` and `now` are the present readings of this node's wall clock and monotonic clock.
     pub(crate) fn time(&mut self, wall: Timestamp, now: Duration) -> ClusterTime {
         let own = distance(wall, now);
         let mut clocks: Vec<i64> = self.distances(now).chain([own]).collect();
         clocks.sort_unstable();
 
-        // A node that has just joined may be heard before it is known.
+        // A node that has just joined may send readings before it is counted in `peers`.
         let majority = clocks.len().max(self.peers + 1) / 2 + 1;
         let present = bounds(clocks.iter().map(|clock| Span { earliest: *clock, latest: *clock }), majority);
         let agreed = present.filter(|span| span.earliest.abs_diff(span.latest) <= MAX_DIFFERENCE);

@@ -64,7 +64,7 @@ pub(crate) struct ConfirmedDeath {
     pub witnesses: Witnesses,
 }
 
-/// The result of a refused connection.
+/// What this node concludes when a peer's machine refuses a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Suspicion {
     /// The process is suspected from now on.
@@ -101,8 +101,8 @@ impl DeathReports {
         was_suspected
     }
 
-    /// Records that a process connected to this node. Returns the same as [`DeathReports::record_answer`]. A call of
-    /// the known process may be an old one and does not end a suspicion; for that the process must answer.
+    /// Records that a process connected to this node. Returns the same as [`DeathReports::record_answer`]. An incoming connection
+    /// from the known process may have been delayed, so it does not end a suspicion: only an answer does.
     pub(crate) fn record_call(&mut self, node: NodeId, run: u64, now: Duration) -> bool {
         let is_new = self.known.get(&node).is_none_or(|known| known.run != run);
         is_new && self.record_answer(node, run, now)

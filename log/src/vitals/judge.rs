@@ -1,4 +1,5 @@
-//! The decisions of `health::watch` as pure functions.
+//! Decides from the state of disks and clocks whether a node should stop sending heartbeats, transfer a leadership, or ask for
+//! votes. Pure functions; `health::watch` and `Vitals` call them.
 use crate::{id::NodeId, vitals::VoterSets, wal::Space};
 use std::time::Duration;
 
@@ -6,8 +7,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Condition {
     pub space: Space,
-    /// A write or sync is overdue, or was a few seconds ago. Also after the node gave up a leadership because no
-    /// majority took its entries.
+    /// A write or sync takes longer than `DiskTimeouts::overdue`, or did a few seconds ago. Also set after the node gave up a
+    /// leadership because no majority took its entries.
     pub writes_overdue: bool,
     /// The node is about to stop.
     pub leaving: bool,
@@ -55,8 +56,9 @@ fn others_suffice(voters: &VoterSets, others: &[Replica]) -> bool {
     voters.has_majority(|node| others.iter().any(|other| other.node == node && other.is_fast()))
 }
 
-/// Whether a node that has waited this long for its disk must stop looking alive (R25). Not if the others are as slow:
-/// an election would gain nothing, and its votes would have to be written by the same disks.
+/// Whether a node that has waited this long for its disk must stop sending heartbeats and entries, so that the others elect a new
+/// leader (R25). It need not if the others are as slow: an election would gain nothing, and its votes would have to be written by
+/// the same disks.
 pub(crate) fn must_be_silent(
     waited: Option<Duration>,
     overdue: Duration,
@@ -79,8 +81,8 @@ pub(crate) struct Fitness {
     pub clock_wrong: bool,
 }
 
-/// The node that should take over leadership (R66): the healthy voter with the longest log. `None` if the leader is
-/// fit, or if no other voter is healthy.
+/// The node that should take over from a leader with a full or stuck disk, a wrong clock or stalled replication (R66): the healthy
+/// voter with the longest log. `None` if the leader is fit, or if no other voter is healthy.
 pub(crate) fn successor(me: Fitness, voters: &VoterSets, others: &[Replica]) -> Option<NodeId> {
     let is_stuck = (me.stuck || me.stalled) && others_suffice(voters, others);
     let is_unfit = me.space != Space::Plenty || me.clock_wrong || is_stuck;
@@ -98,10 +100,11 @@ pub(crate) fn may_campaign(me: Condition, voters: &VoterSets, others: &[Replica]
     is_needed || !(better && blocked)
 }
 
-/// If every majority that can be reached has a disk that is low or full, the first of these nodes. The leader, which is
-/// not in `others`, has room.
+/// Returns a connected node that is short of disk space, if the connected voters with enough space are no majority. The leader is
+/// not in `others`, and counts as having space.
 ///
-/// A low disk still takes entries. So the entries in flight are committed, and a trim does not wait behind them.
+/// This reports disks that are low, not only full ones. A low disk still takes entries, so those in flight can be committed, and an
+/// entry that deletes records is not stuck behind them.
 pub(crate) fn low_majority(voters: &VoterSets, others: &[Replica]) -> Option<NodeId> {
     let is_low = |other: &Replica| other.condition.space != Space::Plenty;
     let first = others.iter().find(|other| other.connected && is_low(other))?.node;

@@ -1,4 +1,4 @@
-//! Which node leads which partition, also of those without a replica here.
+//! Which node leads which partition, including partitions without a replica on this node.
 //!
 //! Each node sends its peers the complete list of what it leads: when that changes, and when it connects. The lists only tell clients
 //! where to ask. No safety property depends on them.
@@ -9,7 +9,7 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
-/// More than a node can have partitions.
+/// Partitions that are read from the list of one peer, at most.
 const MAX_PARTITIONS: usize = 8192;
 
 /// The partitions that one node leads, with their terms.

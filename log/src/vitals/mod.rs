@@ -1,6 +1,8 @@
-//! What a node knows about itself and its peers: disks, clocks, leaders, dead processes, quiet groups, and bytes in flight.
+//! What a node knows about itself and its peers: disks, clocks, leaders, dead processes, quiet (idle) Raft groups, voters, and
+//! bytes in flight.
 //!
-//! Links and partitions report to it and ask it. The tasks that react are in `health`, which has a diagram of both.
+//! The links to peers and the partitions both write and read this state, so it lies below both. The tasks that react are in
+//! `health`, which has a diagram of both.
 mod budget;
 mod voters;
 

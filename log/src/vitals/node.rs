@@ -1,4 +1,5 @@
-//! What this node knows about its own disk and clock and those of its peers.
+//! `Vitals`: what this node knows about its own disk and clock and those of its peers. It collects the inputs for the pure
+//! functions in `judge` and `clocks`. A node's *condition* is the summary that it reports to its peers.
 use super::{
     clocks::{Clocks, ClusterTime},
     judge::{Condition, Replica, low_majority, must_be_silent},
@@ -113,7 +114,7 @@ impl Vitals {
         bytes <= self.wal.room()
     }
 
-    /// Whether there is space for a service to catch up with its sources.
+    /// Whether there is space for a service to catch up with the topics that it reads, so that their records can be deleted.
     pub(crate) fn has_headroom(&self) -> bool {
         self.wal.has_headroom()
     }
@@ -224,7 +225,7 @@ impl Vitals {
             .collect()
     }
 
-    /// If every majority that can be reached has a disk that is low or full, one of these nodes.
+    /// Returns a peer that is short of disk space, if the connected voters with enough space are no majority.
     pub(crate) fn low_majority(&self, voters: &Voters) -> Option<NodeId> {
         // Called for every append: look at the peers only if one of them is low.
         if !self.any_low.load(Ordering::Relaxed) {

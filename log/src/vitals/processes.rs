@@ -1,4 +1,5 @@
-//! Shared access to what is known about the processes of other nodes. See [`super::death_reports`].
+//! Which processes of other nodes seem dead. This wraps the pure logic of [`super::death_reports`] with a lock, a clock and a
+//! signal for the failover task. A process is identified by its *run id* (`run`), a random number in its handshakes.
 use super::death_reports::{ConfirmedDeath, DeathReport, DeathReports, Suspicion};
 use crate::{
     id::{LogId, NodeId, PartitionId},
@@ -12,7 +13,7 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Maximum number of elements in a report, sent or received. By default a node has at most as many partitions.
+/// Maximum number of elements in a report, sent or received. It equals the default of `limits.partitions`.
 const MAX_ELEMENTS: usize = 1 << 10;
 
 /// What this node knows about the processes of its peers.

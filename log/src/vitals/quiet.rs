@@ -1,7 +1,8 @@
-//! Which replicas of this node are quiet, and when they last heard of their groups. See `partition::quiet`.
+//! Which replicas of this node are quiet, and when they last heard from their groups. An idle Raft group becomes *quiet*: its
+//! heartbeats bypass openraft, and one message per peer lists all such groups. Otherwise it is *awake*. See `partition::quiet`.
 //!
-//! Every quiet heartbeat goes through this table, and touches no replica. The table is one sorted array, and so are the lists in
-//! heartbeats: they are merged, because the caches of an idle node are cold.
+//! This table alone handles quiet heartbeats, without touching a replica. The table and the lists in heartbeats are sorted arrays,
+//! so one pass merges them. That is cheaper than lookups, because the CPU caches of an idle node are cold.
 use crate::{
     id::{LogId, NodeId, PartitionId},
     limits::IDLE_PER_ROUND,
@@ -31,11 +32,12 @@ struct Replica<T> {
     id: PartitionId,
     /// When the replica was last needed. `None`: it is quiet.
     used_at: Option<T>,
-    /// Stays after the replica has woken, until openraft's own heartbeats have replaced it.
+    /// Set when the replica becomes quiet. It is still used after the replica has woken, until openraft's own heartbeats have
+    /// replaced it.
     contact: Option<Contact<T>>,
 }
 
-/// What quiet heartbeats have shown a replica of its group.
+/// What a replica knows about its group from quiet heartbeats.
 #[derive(Debug)]
 pub(crate) struct Contact<T> {
     pub last: LogId,
@@ -54,7 +56,7 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> Contact<T> {
         times().filter(|at| 2 * times().filter(|other| other >= at).count() >= self.peers.len()).max()
     }
 
-    /// `patience` extends the timeout for a peer.
+    /// Whether the leader, or a majority, has not been heard within the timeout. `patience` gives the extra time for a slow peer.
     fn has_expired(&self, now: T, patience: impl Fn(NodeId) -> Duration) -> bool {
         let is_heard =
             |(peer, at): &&(NodeId, T)| now < *at + self.timeout || now < *at + self.timeout + patience(*peer);
@@ -111,7 +113,8 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
         self.lock().iter().filter(|replica| replica.used_at.is_some()).map(|replica| replica.id).collect()
     }
 
-    /// The replicas that a background task looks at in a round: those that are awake, and the others in turns.
+    /// The replicas that a background task looks at in a round: all that are awake, and a share of the quiet ones that rotates with
+    /// `round`.
     pub(crate) fn due(&self, round: usize) -> Vec<PartitionId> {
         let replicas = self.lock();
         let turn = round % replicas.len().div_ceil(IDLE_PER_ROUND).max(1);
@@ -132,7 +135,7 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
         read(find(&mut self.lock(), id)?.contact.as_ref()?)
     }
 
-    /// Wakes the replicas that have not heard of their groups for too long. Returns the next heartbeat for each peer.
+    /// Wakes the replicas that have not heard from their groups for too long. Returns the next heartbeat for each peer.
     pub(crate) fn tick(&self, now: T, patience: impl Fn(NodeId) -> Duration) -> BTreeMap<NodeId, Vec<QuietGroup>> {
         let mut heartbeats = BTreeMap::<_, Vec<_>>::new();
         for replica in self.lock().iter_mut() {
@@ -160,7 +163,7 @@ impl<T: Ord + Copy + Add<Duration, Output = T>> QuietGroups<T> {
         let mut rest = replicas.iter_mut().peekable();
         groups.retain(|(id, last)| {
             let Some(Replica { used_at: None, contact: Some(contact), .. }) = seek(&mut rest, *id) else { return true };
-            // A late heartbeat may be an old one, which has waited while this process was paused.
+            // A heartbeat does not renew an expired contact: it may be an old one that was queued while this process was paused.
             contact.is_leader
                 || contact.last != *last
                 || contact.has_expired(now, |_| patience)

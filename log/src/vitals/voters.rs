@@ -76,7 +76,7 @@ impl Voters {
         self.lock().has_only(node)
     }
 
-    /// Takes over the voters of a membership of openraft. An empty one changes nothing: the group has not started here.
+    /// Copies the voters from a membership of openraft. An empty one changes nothing: the group has not started here.
     pub(crate) fn update(&self, membership: &[BTreeSet<NodeId>]) {
         let mut voters = self.lock();
         let is_same = voters.0.len() == membership.len()

@@ -1,4 +1,8 @@
-//! Operations of producers, and how the writer encodes them as one batch of frames.
+//! The operations that callers queue for the WAL's writer, and how the writer encodes them as one batch of frames.
+//!
+//! A *batch* here is what one write and one sync put on disk, not a batch of records. A *frame* is one checksummed item in it.
+//! A *mark* is a batch without frames, which states that everything before it is durable. Each frame has a *link*, the hash of
+//! the previous frame header of its partition, and the *log hash*, a running hash over the entries of that partition.
 use super::{
     EntryKind, PeerIdentity, WalEntry,
     footer::FrameRange,
@@ -14,7 +18,7 @@ use std::{collections::HashMap, io, sync::Arc};
 /// Called once: with `Ok` when the operation is on disk, else with the error.
 pub(crate) type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// An operation that a producer queues for the writer.
+/// An operation that a caller queues for the writer. `core` is the in-memory state of its partition.
 pub(crate) enum Op {
     Append {
         core: Arc<Core>,

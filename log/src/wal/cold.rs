@@ -4,12 +4,12 @@
 //!   header: owner, indexes, terms │ table: location of each entry │ frames of the entries
 //! ```
 //!
-//! A cold file never changes. No frame names it: a start replays the segments, and then lays the cold files over the
-//! result, in the order of their numbers. `docs/internals/disk-format.md` has the byte layout.
+//! A cold file never changes. The segments do not refer to it: recovery replays the segments, and then points the index at the
+//! cold files, in the order of their numbers. `docs/internals/disk-format.md` has the byte layout.
 //!
 //! **Invariant**: a file with the name of a cold file is complete and durable, and was read back.
-//! **Invariant**: the entries of a cold file are never truncated. So they are valid until their log is reset, which the
-//! header of the file reveals.
+//! **Invariant**: the entries of a cold file are never truncated. So they are valid until their log is *reset* (emptied,
+//! because the replica left this node). The header has the log's number of resets, to detect that.
 use super::{
     WalEntry,
     durable::DurableState,
@@ -41,7 +41,7 @@ pub(super) struct ColdHeader {
     /// [`DurableState::resets`] of the log that the entries belong to.
     pub resets: u16,
     pub terms: Terms,
-    /// The position of the table has the number of this file in the place of a segment.
+    /// Where the entry locations are. Its field `at.segment` holds the number of this cold file.
     pub table: TableBlock,
 }
 
@@ -194,8 +194,8 @@ impl ColdHeader {
     }
 }
 
-/// Lays cold files over the logs that the segments give. `numbers` ascend. Returns the error of the newest damaged
-/// file, which matters only if entries are missing without it.
+/// Points the indexes of the replayed logs at the entries in the cold files. `numbers` ascend. Returns the error of the newest
+/// damaged file, which matters only if entries are missing without it.
 pub(super) fn recover(
     files: Files<'_>,
     numbers: &[u64],

@@ -1,7 +1,7 @@
-//! Small records that must not be lost, stored in three numbered copies (R17).
+//! Small records that must not be lost (the identity and the manifest) are stored in three copies, each with a revision number (R17).
 //!
-//! A change replaces the copies one after the other: write a side file, sync it, rename it, sync the directory. A read
-//! decides as follows:
+//! A change replaces the copies one after the other: write a temporary *side file*, sync it, rename it, sync the directory. A
+//! read decides as follows:
 //!
 //! - Two equal copies win.
 //! - Two intact copies of the same directory whose revisions differ by one: a change stopped after the first copy. The

@@ -1,4 +1,4 @@
-//! Corruption that reads and the scrub have found, and how a payload is written again.
+//! Tracks the corruption that reads and the scrub (the periodic check of all files) have found, and rewrites damaged payloads.
 //!
 //! If only the payload of an entry is damaged, its header still says what it was. The same bytes can then be fetched from
 //! another replica (`crate::repair`), and written to the same place. Nothing else can be repaired: other frames, and all
@@ -45,7 +45,7 @@ impl DamagedPayload {
         error.get_ref()?.downcast_ref()
     }
 
-    /// Whether these are the bytes that were damaged.
+    /// Whether `payload` is the original content: it has the length and the checksum that the header states.
     pub(crate) fn is_payload(&self, payload: &[u8]) -> bool {
         payload.len() == self.location.len as usize && crc32c::crc32c(payload) == self.crc
     }
@@ -93,7 +93,7 @@ struct State {
 #[derive(Debug)]
 struct PendingRepair {
     damaged: DamagedPayload,
-    /// A reader has waited for [`REPAIR_TIMEOUT`] in vain.
+    /// A reader has waited for [`REPAIR_TIMEOUT`], and the entry is still damaged.
     is_overdue: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Measures how long the disk has been busy. A disk that hangs reports no error, so the health monitor checks this time
-//! (R25).
+//! Measures how long the disk has been busy. A disk that hangs reports no error, so the health monitor checks this time: a node
+//! whose disk stays busy for too long gives up its leaderships, and finally halts (R25).
 use crate::world::Instant;
 use std::{sync::Mutex, time::Duration};
 

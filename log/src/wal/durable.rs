@@ -1,7 +1,7 @@
 //! The state of one partition according to the frames on disk.
 //!
-//! Recovery and the writer both update it with the functions below: recovery as it reads frames, the writer after it
-//! has synced them. So a footer of the writer equals the one that a scan of the same frames gives.
+//! Recovery and the writer both update it with the functions below: recovery as it reads frames, the writer after it has synced
+//! them. So both compute the same *footer*, the summary of this state that is stored for each sealed segment.
 use super::{
     cold::ColdHeader,
     footer::PartitionFooter,
@@ -27,7 +27,7 @@ pub(crate) enum IndexMismatch {
 pub(crate) struct DurableState {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
-    /// The highest last entry that a reset has removed.
+    /// The highest entry that any reset has removed. A reset empties the log when the replica leaves this node.
     pub last_before_reset: Option<LogId>,
     /// Number of resets, which wraps around. It tells the cold files of this log from those of an earlier one.
     pub resets: u16,
@@ -62,7 +62,7 @@ impl DurableState {
         self.index.vacated = vacated;
     }
 
-    /// Locates entries in a cold file from now on, as far as they are still in the log.
+    /// Points the index at a cold file, to which the cleaner has copied entries. Ignores those that have left the log since.
     pub(super) fn relocate(&mut self, cold: &ColdHeader) {
         let next = self.log.next();
         let range = cold.table.first.max(self.log.first())..cold.table.range().end;
@@ -94,7 +94,7 @@ impl DurableState {
         let PartitionFooter { vote, committed, last_before_reset, resets, log, block, .. } = footer;
         let first = log.first();
         let next = log.next();
-        // The segment removed all earlier entries from its own first entry on, or from the end of the log.
+        // Entries of earlier segments are valid only below this segment's first entry or, if it has none, below the end of the log.
         let cut = block.map_or(next, |block| block.first);
 
         if resets != self.resets {

@@ -1,7 +1,7 @@
 //! The writer's pending operations, split into frames, and the order in which partitions get their turn.
 //!
-//! Each partition has a flow. Every batch takes up to [`QUANTUM`] bytes from each flow in turn (deficit round robin).
-//! So a partition that floods the log delays another one by at most the current batch and its own share of the next one
+//! Each partition has its own queue, a *flow*. Every batch takes up to [`QUANTUM`] bytes from each flow in turn (deficit round
+//! robin). So a partition that floods the log delays another one by at most the current batch and its own share of the next one
 //! (R28).
 //!
 //! **Invariant**: the steps of a flow are taken in their order. There is no order between flows: a caller that needs

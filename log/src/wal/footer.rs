@@ -1,4 +1,5 @@
-//! The footer of a sealed segment: a summary of its frames, so that a start need not read them.
+//! The footer of a sealed segment: a summary of its frames, so that a starting node need not read them. It has the state of
+//! every partition (vote, bounds of the log, hashes), and the locations of the entries in the segment.
 //!
 //! ```text
 //! payload of the frame:  directory                                     │ table │ table │ ...
@@ -6,8 +7,8 @@
 //!                        terms in this segment and its table's offset  │ entries in this segment
 //! ```
 //!
-//! A start reads only the directory. Tables are loaded when a read needs them. The directory and each table have their
-//! own checksum, because neither reader sees the whole payload. `docs/internals/disk-format.md` has the byte layout.
+//! Recovery reads only the directory. Tables are loaded when a read needs them. The directory and each table have their own
+//! checksum, because neither reader sees the whole payload. `docs/internals/disk-format.md` has the byte layout.
 //!
 //! **Invariant**: the bytes depend only on the frames before the footer. A scan of these frames gives the same footer.
 use super::{
@@ -35,7 +36,7 @@ const VOTE_COMMITTED: u8 = 2;
 const COMMITTED: u8 = 4;
 const PURGED: u8 = 8;
 const LAST: u8 = 16;
-/// The last entry before a reset follows the fixed part.
+/// Flag: the log was reset (emptied), and `last_before_reset` follows the fixed part.
 const RESET: u8 = 32;
 const ALL_FLAGS: u8 = VOTE | VOTE_COMMITTED | COMMITTED | PURGED | LAST | RESET;
 

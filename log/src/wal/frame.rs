@@ -1,4 +1,5 @@
-//! The header of a frame: its fields, encoding and checksums.
+//! The header of a frame: its fields, encoding and checksums. A *frame* is one item of the WAL, such as an entry, a vote or a
+//! truncation. The frames of a partition form a chain: each has a *link*, the hash of the previous header.
 //!
 //! `docs/internals/disk-format.md` has the byte layout. Golden tests compare it with the code.
 use crate::id::{ClusterId, NodeId};
@@ -12,8 +13,8 @@ pub(crate) const MAGIC: [u8; 4] = *b"CDWF";
 pub(crate) const VERSION: u8 = 1;
 /// Reserved partition id of batch headers.
 pub(crate) const BATCHES: u64 = u64::MAX;
-/// Reserved partition id of peer identities. It differs from [`BATCHES`], because a batch header contains a checksum of
-/// the headers after it. So none of them may link to it.
+/// Reserved partition id of peer identities. They cannot share the chain of [`BATCHES`]: a batch header contains a checksum of
+/// the headers after it, so a link from one of these to the batch header would be circular.
 pub(crate) const PEERS: u64 = u64::MAX - 1;
 /// Reserved partition id of footers, and the lowest reserved id.
 pub(crate) const FOOTERS: u64 = u64::MAX - 2;
@@ -29,7 +30,8 @@ pub type LogHash = [u8; 16];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Kind {
-    /// The header of a batch of frames that were written together. Without frames, it is a mark.
+    /// The header of a batch of frames that were written together. Without frames, it is a *mark*: it only states how far the
+    /// WAL is durable.
     BatchHeader = 1,
     /// The empty entry that begins a leader's term.
     Blank = 2,

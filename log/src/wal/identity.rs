@@ -10,7 +10,8 @@
 //! DIR/wal/          segments
 //! ```
 //!
-//! The module `copies` decides which copy is valid. If none is, the node halts.
+//! The *incarnation* is a random id, which tells this directory from an empty replacement. The *boot epoch* counts how often
+//! the directory was opened. The module `copies` decides which copy is valid. If none is, the node halts.
 //!
 //! **Invariant**: the incarnation never changes. Each open raises the boot epoch, durably, before any peer learns it.
 //! Peers remember both values, so they recognize a restored backup by its lower boot epoch.

@@ -1,6 +1,10 @@
 //! Locations of a partition's entries. Those in the current segment are in memory. The others are in the tables of
 //! footers and cold files, which are loaded when a read needs them.
 //!
+//! A *footer* is the summary of a sealed segment. A *cold file* has entries of one partition that were copied out of old
+//! segments. A *table* has one *slot* (offset and length) per entry, and an *extent* is the run of entries that a partition has
+//! in one file.
+//!
 //! **Invariant**: the memory per file does not grow with its number of entries. Loaded tables share one
 //! budget per node ([`TableCache`]).
 use super::{
@@ -239,8 +243,8 @@ impl Index {
 
     /// Replaces the extents that have the entries of a cold file by the extent of that file.
     ///
-    /// A cold file has whole extents. Only a recovery finds extents that overlap the file in part, because their
-    /// truncation was in a deleted segment.
+    /// A cold file has whole extents. Only during recovery can an extent overlap the file in part: the frame that truncated the
+    /// extent was in a deleted segment, so it was not replayed.
     pub(crate) fn replace(&mut self, new: Extent) {
         let from = self.sealed.partition_point(|extent| extent.range.start < new.range.start);
         let to = self.sealed.partition_point(|extent| extent.range.start < new.range.end);

@@ -1,4 +1,5 @@
-//! The log of one partition, as its Raft group uses it.
+//! The log of one partition, as its Raft group uses it: a handle to the WAL that all partitions share. Each change updates the
+//! state in memory, and queues an operation for the WAL's writer.
 use super::{
     Wal, WalEntry,
     batch::{Callback, Op},
@@ -227,12 +228,12 @@ impl PartitionLog {
         answer
     }
 
-    /// The highest last entry that a durable [`PartitionLog::reset`] has removed.
+    /// The highest entry that any durable [`PartitionLog::reset`] has removed.
     pub fn last_before_reset(&self) -> Option<LogId> {
         self.core.lock().durable().last_before_reset
     }
 
-    /// Whether an entry is in a sealed segment or a cold file.
+    /// Whether any entry is in a file other than the current segment.
     pub(crate) fn has_sealed_entries(&self) -> bool {
         !self.core.lock().durable().index.extents().is_empty()
     }
@@ -258,13 +259,13 @@ impl PartitionLog {
         read.inspect_err(|error| self.wal.damage().report(error))
     }
 
-    /// Waits until the damage that a read has failed with is repaired, for a few seconds. Otherwise returns the error.
+    /// Waits a few seconds for the repair of the damage that caused `error`. Returns the error if there was no repair.
     pub(crate) fn await_repair(&self, error: io::Error) -> BoxFuture<'_, io::Result<()>> {
         // Boxed, because it is rare.
         Box::pin(self.wal.await_repair(error))
     }
 
-    /// Repeats a read whose file was deleted after the read had located its entries, which were removed or relocated.
+    /// Repeats a read that failed because the cleaner deleted the file after the read had located its entries.
     fn read_again_if_deleted<T>(read: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let is_deleted =
             |result: &io::Result<T>| matches!(result, Err(error) if error.kind() == io::ErrorKind::NotFound);

@@ -1,4 +1,4 @@
-//! The log of a partition without its entries: its bounds, the terms, and the hash over all entries.
+//! The log of a partition without its entries: its bounds, the terms, and the *log hash*, a running hash over all entries.
 use super::frame::{LogHash, log_hash};
 use crate::id::LogId;
 use std::{collections::VecDeque, ops::Range};

@@ -1,8 +1,8 @@
-//! The manifest: which segments there must be, stored in three copies. Without it, a log that lost a segment could look
-//! like one that never had it, or that deleted it.
+//! The manifest: which segment files must exist. It has the number of the newest segment and the *gaps* of deleted ones, and is
+//! stored in three copies. Without it, a lost segment could not be told from one that was deleted or never created.
 //!
-//! **Invariant**: a segment is durable before it is in the manifest, and in the manifest before its first batch counts.
-//! So the newest segment on disk is the one in the manifest or the next one, never an older one.
+//! **Invariant**: a segment is durable before it is in the manifest, and in the manifest before any write to it is
+//! acknowledged. So the newest segment on disk is the one in the manifest or the next one, never an older one.
 //! **Invariant**: a segment is in a [`Gap`] of the manifest before its file is removed.
 use super::{
     copies::{self, NoValidCopy, Triplicate},

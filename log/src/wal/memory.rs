@@ -5,8 +5,9 @@
 //! before it is on disk. The *durable* log, [`DurableState`], changes when the writer has synced the frame. Frames of a
 //! partition are written in the order of the calls, so the durable log is an earlier state of the logical one.
 //!
-//! **Invariant**: an entry leaves the hot tail only after it is on disk and if no pending truncation removes it. So
-//! every entry of the logical log is in the hot tail, or has a slot that refers to this very entry.
+//! **Invariant**: an entry leaves the hot tail only after it is on disk and if no pending truncation removes it. So every entry
+//! of the logical log is in the hot tail, or the index has its location on disk, and not that of a truncated entry with the
+//! same index.
 use super::{
     WalEntry,
     cold::ColdHeader,

@@ -23,15 +23,22 @@
 //!   footers, and scan: valid batches ─▶ replay ─▶ recover: torn write or corruption? ─▶ memory      at open, and for tools
 //! ```
 //!
+//! The main terms:
+//!
+//! - A *frame* is one checksummed item. A *batch* is the frames of one write and sync, not a batch of records.
+//! - A *mark* states how far the WAL is durable. Every batch header has one, and an idle writer adds a batch with nothing else.
+//! - A *segment* is a file of batches. When it is *sealed*, it gets a *footer* with the state of all partitions.
+//! - A *cold file* has committed entries of one partition, copied out of old segments so that these can be deleted.
+//!
 //! Guarantees, with the ids of their rules in `docs/internals/faults.md`:
 //!
 //! **Invariant** (R1, R5): a caller gets `Ok` only after a sync that began after its last byte was written. Callbacks
 //! of a partition run in the order of its calls.
 //! **Invariant** (R4): operations on a partition reach the disk in the order of the calls. A vote is on disk before any
 //! entry that is appended after it.
-//! **Invariant** (R6, R13): synced bytes never change, but a damaged payload is written again as it was (`damage`). A
-//! conflict in a Raft log is resolved by a truncation frame. A file is cut only in recovery, only after its last valid
-//! batch, and is never appended to afterwards.
+//! **Invariant** (R6, R13): synced bytes never change. A repair only restores the original bytes of a damaged payload
+//! (`damage`). A conflict in a Raft log is resolved by a truncation frame. A file is cut only in recovery, only after its last
+//! valid batch, and is never appended to afterwards.
 //! **Invariant** (R9): only unacknowledged data is ever cut. If durable data is damaged, the WAL does not open and
 //! leaves every byte as it is.
 //! **Invariant** (R15): the first error of a write, a sync or a rename stops the writer and halts the node.
@@ -429,7 +436,7 @@ impl Wal {
         self.inner.shared.supply.has_headroom()
     }
 
-    /// Bytes of entries that still fit: into the current segment, or into further ones.
+    /// Bytes of entries that can still be written: the larger of the room in the current segment and the room in further ones.
     pub(crate) fn room(&self) -> u64 {
         let Shared { room, supply, .. } = &*self.inner.shared;
         room.load(Ordering::Relaxed).max(supply.room())
@@ -450,7 +457,7 @@ impl Wal {
         self.inner.shared.supply.keep_free(bytes);
     }
 
-    /// Asks the supplier to delete a preallocated file, for a caller that needs space in order to free more.
+    /// Asks the thread that preallocates files to delete a preallocated file, for a caller that needs space in order to free more.
     pub(crate) fn request_space(&self) {
         self.inner.shared.supply.request_space();
     }

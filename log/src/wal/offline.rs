@@ -123,7 +123,7 @@ impl OfflineWal {
         self.partitions.iter().map(|(&id, state)| OfflinePartition::new(id, state)).collect()
     }
 
-    /// A warning if frames were skipped. There may be no later frame that shows what was lost.
+    /// A warning if unreadable frames were skipped. If they were the last ones of a partition, nothing else shows the loss.
     pub(crate) fn warning(&self) -> Option<String> {
         let LostFrames { segment, offset, .. } = self.lost.as_ref()?;
         Some(format!(
@@ -145,7 +145,7 @@ impl OfflineWal {
 
         if let Some(why) = self.unreadable.get(&partition) {
             let index = &state.durable().index;
-            // A deleted segment may have replaced the first entry by one that is lost.
+            // A later segment that is gone may have truncated this entry and written another one at its index.
             let is_doubtful =
                 index.segment_of(first).is_some_and(|segment| self.manifest.next_deleted(segment).is_some());
             if is_doubtful || index.get(first).and(state.log().log_id(first)).is_none() {

@@ -1,4 +1,5 @@
-//! Encodings of the payloads that the WAL itself interprets. The payloads of entries belong to their authors.
+//! Encodings of the frame payloads that the WAL itself interprets: batch headers, votes, purges and peer identities. The
+//! payloads of Raft entries are opaque to the WAL.
 use super::{
     PeerIdentity,
     frame::{LogHash, id_at, u32_at, u64_at},

@@ -1,4 +1,4 @@
-//! The queue between producers and the writer, which takes all queued items at once (group commit).
+//! The queue between producers (any caller of the WAL) and the WAL's writer, which takes all queued items at once (group commit).
 //!
 //! It is a mutex, a vector and the writer's waker. There is no timer and no delay: while the writer handles one batch,
 //! the next one fills.
@@ -6,8 +6,8 @@
 //! The mutex is imported from the parent module. It is `std`'s here, and `loom`'s in `log/tests/queue_models.rs`, which
 //! includes this file and checks its interleavings.
 //!
-//! **Invariant**: items leave in the order in which they were pushed, each exactly once: to the writer, or, after
-//! [`Queue::poison`], to the caller of that, or back to a producer that pushed too late.
+//! **Invariant**: items leave in the order in which they were pushed, each exactly once. An item goes to the writer, or to the
+//! caller of [`Queue::poison`]. A push to a closed queue returns the item to its producer.
 //! **Invariant**: an urgent push or a close wakes a waiting writer.
 //!
 //! The queue has no limit. Producers limit their bytes in flight.

@@ -1,4 +1,7 @@
 //! Reads entries from segments and cold files, and verifies them every time.
+//!
+//! A *cold file* has entries of one partition that were copied out of old segments. An *extent* is the run of entries that a
+//! partition has in a sealed segment or a cold file, and its *table* has their locations in that file.
 use super::{
     DamagedPayload, EntryKind, WalEntry,
     footer::decode_table,

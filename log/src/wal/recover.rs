@@ -1,17 +1,17 @@
 //! Recovery: computes the state of every partition from the files. It only reads. [`RecoveredWal::repair`] then changes
 //! the files where needed.
 //!
-//! It reads the footers of sealed segments. Only the newest segment, and those without a valid footer, are read frame
-//! by frame.
+//! It reads the *footer* of each sealed segment, a summary of its frames. Only the newest segment, and those without a valid
+//! footer, are read frame by frame.
 //!
-//! The manifest lists the segments that were deleted. The first segment after such a gap needs a valid footer.
-//! Entries of deleted segments that are still in a log are found in the cold files.
+//! The manifest lists the segments that were deleted. The first segment after such a gap needs a valid footer. Entries of
+//! deleted segments that are still in a log are found in the *cold files*, to which the cleaner has copied them.
 //!
-//! The important decision is between a *torn write* and *corruption*. A batch in the newest segment that does not
-//! verify is torn, unless a later mark says that it was durable. No client was told of a torn batch, so it is cut, with
-//! everything after it. Anything else that does not verify was durable once, so it is corrupt, and the node does not
-//! open: cutting there would lose acknowledged data. The exception is a corrupt footer, because the frames have the
-//! same content.
+//! The important decision is between a *torn write* and *corruption*. A batch in the newest segment that does not verify is
+//! torn, unless a later *mark* says that it was durable: every batch header states how far the WAL had been synced. No client
+//! was told of a torn batch, so it is cut, with everything after it. Anything else that does not verify was durable once, so it
+//! is corrupt, and the node does not open: cutting there would lose acknowledged data. The exception is a corrupt footer,
+//! because the frames have the same content.
 use super::{
     cold,
     footer::{FOOTER_FRAMES, FrameRange},
@@ -30,8 +30,8 @@ use std::{collections::BTreeMap, io, path::Path};
 pub(crate) enum Depth {
     /// The footers, if they verify.
     Footers,
-    /// The footers, too, but no payload of an entry that is known to be durable: each is verified when it is read. Damage
-    /// to single logs is no error. Only for tools, which write nothing.
+    /// As `Footers`, but skips the payloads of entries that are known to be durable: each is verified when it is read. Damage
+    /// that affects only some logs is no error. Only for tools, which write nothing.
     Headers,
     /// Every frame. The footers are compared with them.
     Frames,

@@ -1,4 +1,6 @@
-//! Repairs the files after a recovery, durably, and prepares the start of the writer.
+//! The part of opening a WAL that writes, after `recover` has only read: cuts a torn write (an incomplete last batch), removes
+//! leftover files, syncs the recovered data, and computes where the writer continues. Corrupt entries are repaired in `damage`,
+//! not here.
 use super::{
     batch::Tail,
     footer::{Directory, FOOTER_FRAMES, FrameRange, payload_of},
@@ -116,8 +118,8 @@ impl RecoveredWal {
         }
     }
 
-    /// Rewrites the bytes after the last mark. If a sync failed before the restart, these pages may be marked clean
-    /// although they were never written, and another sync would skip them.
+    /// Rewrites the bytes after the last mark, the last position that the WAL recorded as durable. If a sync failed before the
+    /// restart, these pages may be marked clean although they were never written, and another sync would skip them.
     fn rewrite_unmarked(&self, file: &dyn DiskFile, newest: NewestSegment) -> io::Result<()> {
         let mut at = if self.mark.at.segment == newest.number { self.mark.at.offset } else { SEGMENT_HEADER_LEN };
         while at < newest.end {

@@ -1,10 +1,12 @@
-//! Replay: applies the frames of valid batches, or the footers that summarize them, to the state of every partition.
+//! Replay, a step of recovery: applies the frames of valid batches to the state of every partition. For a sealed segment it can
+//! apply the *footer* instead, which summarizes its frames.
 //!
-//! **Invariant**: a frame must match the frames before it in its link, log hash and index.
+//! **Invariant**: a frame must continue the earlier frames of its partition in its index, its *link* (the hash of the previous
+//! frame header) and its *log hash* (a running hash over the entries).
 //!
 //! Deleted segments leave gaps. The footer after a gap has the state of all partitions, but the entries of the gap stay
-//! unknown, and so do its truncations. Any entry that this affects was removed or relocated later, or its segment would
-//! not have been deleted. So after a gap, replay trusts the frames that remove entries, and the logs are checked only at
+//! unknown, and so do its truncations. That is safe: a segment is deleted only after each of its entries has left its log or
+//! was copied to another file. So after a gap, replay trusts the frames that remove entries, and the logs are checked only at
 //! the end.
 use super::{
     PeerIdentity,
@@ -43,7 +45,8 @@ pub(crate) struct Replay {
     pub checks_purges: bool,
     /// The first segment after the last gap. `None`: there was no gap.
     after_gap: Option<u64>,
-    /// Whether a truncation after a gap has left an entry as the last one whose term may be wrong.
+    /// Whether a truncation has made an entry from before a gap the last one of its log. The term of that entry may be wrong,
+    /// so footers are no longer compared with the frames.
     has_unknown_term: bool,
 }
 

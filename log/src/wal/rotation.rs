@@ -1,7 +1,8 @@
-//! Rotation: writes the footer of a full segment and begins the next one. Waits if the disk has no space.
+//! Rotation: seals a full segment with its *footer*, a summary of its frames, and begins the next one. Waits if the disk has no space.
 //!
-//! **Invariant**: each step is durable before the next one begins: footer, segment, manifest. The disk timer restarts
-//! with each step, so the health monitor judges the disk by single calls and not by the whole rotation.
+//! **Invariant**: each step is durable before the next one begins: the footer, the new segment, and the manifest, which lists
+//! the segments that must exist. The disk timer restarts with each step, so the health monitor judges the disk by single calls
+//! and not by the whole rotation.
 use super::{
     batch::{BATCH_HEADER_LEN, EncodedBatch, Frame},
     footer::{Directory, FooterBuilder, estimate, payload_of},
@@ -103,7 +104,7 @@ impl Writer {
         self.capacity = capacity;
 
         self.disk_timer.start();
-        // The manifest must list the segment before its first batch counts. Otherwise the loss of the segment would go
+        // The manifest must list the segment before its first batch is acknowledged. Otherwise the loss of the segment would go
         // unnoticed.
         let segments = &self.shared.segments;
         let disk_timer = &self.disk_timer;
@@ -117,7 +118,7 @@ impl Writer {
             self.index_by_footer(&directory);
         }
 
-        // The cleaner relocates only entries whose commit is durable.
+        // Write the pending committed positions, because the cleaner copies only entries that are recorded on disk as committed.
         self.pending.enqueue_deferred();
 
         let mut stats = self.shared.stats();
@@ -128,8 +129,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Repeats `attempt` until the disk has space for it (R66). This is safe, because nothing of the batch has been
-    /// written.
+    /// Repeats `attempt` until the disk has space for it, because a full disk must not halt the node (R66). This is safe,
+    /// because nothing of the batch has been written.
     async fn retry_until_space<T>(&mut self, attempt: impl Fn(&mut Self) -> io::Result<T>) -> Result<T, WriterError> {
         let shared = self.shared.clone();
         let supply = &shared.supply;

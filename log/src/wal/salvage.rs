@@ -1,7 +1,8 @@
 //! Replay after unreadable frames, for tools that read a stopped node. A node itself never skips a frame.
 //!
-//! Every frame has the log hash of its partition. So the next intact frame shows whether that log has lost entries. Lost
-//! entries get the location of the damage: the log keeps its indexes, and only reading them fails.
+//! Every frame has the *log hash* of its partition, a running hash over its entries. So the next intact frame shows whether
+//! that log has lost entries. Each lost entry gets a placeholder that points at the damaged bytes: the log keeps its indexes,
+//! and only reading them fails.
 //!
 //! **Invariant**: an entry that an unreadable frame may have truncated is unreadable, too.
 use super::{
@@ -66,7 +67,7 @@ impl LostFrames {
         }
     }
 
-    /// Makes a log end just before an intact entry.
+    /// Makes a log end just before the intact entry `next`, with placeholders for the entries that are lost or may have been replaced.
     fn fill_up_to(&self, durable: &mut DurableState, next: LogId) {
         let log = &durable.log;
         if !(log.first()..=log.next().saturating_add(self.count)).contains(&next.index) {
@@ -76,11 +77,13 @@ impl LostFrames {
             return;
         }
 
-        // Entries of one term come from one leader, which replaces nothing in its log.
+        // A leader never replaces its own entries. So if the last entry has the term of `next`, no lost frame has truncated it.
+        // Otherwise only the committed entries are certain.
         let certain = log.last.filter(|last| last.term == next.term).or(durable.committed);
         let first_lost = certain.map_or(0, |last| last.index + 1).clamp(log.first(), log.next()).min(next.index);
         durable.truncate(first_lost, UNKNOWN);
-        // The lost entries may have had lower terms. But with this term, no wrong entry of another node can pass for them.
+        // The placeholders get the term of `next`, although the lost entries may have had lower ones. This is safe: an entry of
+        // another node with that term and index is from the same leader, so it is the right one.
         (first_lost..next.index).for_each(|index| self.add_entry(durable, LogId { index, ..next }));
     }
 

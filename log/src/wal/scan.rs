@@ -1,4 +1,8 @@
-//! Reads a segment file batch by batch. A batch is valid only as a whole.
+//! Reads and verifies a segment file, batch by batch.
+//!
+//! A *batch* is the frames of one write, and is valid only as a whole. Its header has a *mark*: the position up to which the
+//! WAL was durable then. A *footer* is the summary of a sealed segment; its *directory* is the part without the locations of
+//! entries.
 use super::{
     batch::BATCH_HEADER_LEN,
     footer::{Directory, segment_of},

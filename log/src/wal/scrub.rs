@@ -1,4 +1,6 @@
-//! Reads a file frame by frame and verifies it, to find corruption in data that nobody reads (R20).
+//! The scrub verifies every frame of the WAL, by default once a week, to find corruption in data that nobody reads (R20). This
+//! file does one step of it, in a segment or a cold file (entries that were copied out of old segments). `crate::repair`
+//! schedules the steps.
 use super::{
     Wal,
     cold::ColdHeader,

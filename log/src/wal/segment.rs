@@ -1,4 +1,7 @@
 //! The files of a WAL: their names, open handles for reading, and the headers and the creation of segments.
+//!
+//! A *segment* has frames of all partitions, in the order of writing. A *cold file* has entries of one partition that were
+//! copied out of old segments. Both are written under a temporary *side name*, and renamed when they are complete.
 use super::{
     frame::{id_at, u32_at, u64_at},
     payload::{Mark, Position},
@@ -40,7 +43,8 @@ pub(crate) struct SegmentHeader {
     pub links: Links,
 }
 
-/// Links of the chains that a damaged footer would otherwise break.
+/// The hashes of the previous batch header and of the previous footer, which the next ones must repeat. The segment header
+/// stores them, so that recovery can continue after a damaged footer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Links {
     pub batches: u64,

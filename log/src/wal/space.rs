@@ -1,4 +1,5 @@
-//! Decides from measured values whether a node's disk has enough space. The module `supply` measures and acts.
+//! Decides from measured values whether a node's disk has enough space. The module `supply` measures, and preallocates two
+//! files: the next segment, and a *reserve* that is deleted when space runs out.
 //!
 //! ```text
 //!     Plenty ── free space below `low`, or no reserve ──▶ Low ── no space for the next segment ──▶ Full

@@ -11,13 +11,14 @@
 //! batch and its sync. To take the spare, the writer writes its header, renames it and syncs the directory. Without a
 //! spare the writer creates a segment itself, a smaller one if needed.
 //!
-//! Freeing space needs space: for a new base, and for the live entries of a file. So a segment never takes more than half
-//! of what is free. If other programs take the rest, the reserve and then the spare are given up.
+//! Freeing space needs space: a purge first writes a checkpoint, and the cleaner first copies the remaining entries of a file.
+//! So a segment never takes more than half of what is free. If other programs take the rest, the reserve and then the spare are
+//! given up.
 //!
-//! **Invariant** (R15, R66): a lack of space is not a failure while a file has only its side name: it has no
-//! acknowledged data and is removed. Any other error, and any error from the rename on, is a failure of the disk.
-//! **Invariant** (R2): a spare becomes a segment only if its first block is all zeros. A power cut during a rename can
-//! leave a file under both names, and this keeps it from being used twice.
+//! **Invariant** (R15, R66): a lack of space is not a failure while a file has only its temporary name: it has no acknowledged
+//! data and is removed. Any other error, and any error from the rename on, is a failure of the disk.
+//! **Invariant** (R2): a spare becomes a segment only if its first block is all zeros. A power cut during a rename can leave
+//! one file named both as the spare and as a segment, and this check keeps it from being used twice.
 use super::{
     segment::{SEGMENT_HEADER_LEN, SegmentHeader, Segments},
     space::{Gauge, Preallocation, Space, Thresholds, next_space},
@@ -167,7 +168,8 @@ impl Supply {
         !blocked && free >= self.thresholds(total, 0).low / HEADROOM_DIVISOR + owed
     }
 
-    /// Length of the segment after a rotation that no batch needs. It is short if a whole one could make the disk low.
+    /// Length of the next segment when the cleaner asks for a rotation before the current one is full. It is short if a segment
+    /// of the usual length could leave the disk low on space.
     pub(super) fn early_segment_bytes(&self) -> u64 {
         let Gauge { free, total, spare, for_checkpoints, .. } = self.state().gauge;
         match self.options.is_none()

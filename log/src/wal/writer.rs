@@ -1,10 +1,10 @@
-//! The writer, one per node. It takes all queued operations and writes as many as fit as one batch, with a fair share
-//! for each partition ([`super::fair_queue`]). It syncs once, then updates the state in memory, and then calls the
-//! callbacks, those of a partition in order.
+//! The WAL's writer, one per node. It takes all queued operations and writes as many as fit as one batch, with a fair share for
+//! each partition ([`super::fair_queue`]). It syncs once, then updates the state in memory, and then calls the callbacks, those
+//! of a partition in order.
 //!
 //! **Invariant**: a callback gets `Ok` only after a sync that began after the last of its bytes was written.
-//! **Invariant**: once nothing was written for [`MARK_AFTER`], the writer writes a single mark. So a log at rest states
-//! that all of its data is durable, and an idle node writes nothing.
+//! **Invariant**: once nothing was written for [`MARK_AFTER`], the writer writes one *mark*, an empty batch which states that
+//! everything before it is durable. After that, an idle node writes nothing.
 //! **Invariant**: after the first error of a write, a sync or a rename, the writer stops: all pending and later
 //! operations fail, and the node halts. Nothing is retried, because a later sync can succeed although pages were lost.
 //! The only exception is a lack of space for the next segment, before anything is written to it: the writer waits for
@@ -381,7 +381,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes a mark, which states that everything before it is durable. So the next open need not check that.
+    /// Writes a mark, which states that everything before it is durable. So the next recovery treats damage before it as
+    /// corruption, not as a torn write.
     async fn mark(&mut self) -> io::Result<()> {
         if self.state == SegmentState::Open && self.tail.at.offset + BATCH_HEADER_LEN <= self.capacity {
             self.disk_timer.start();

@@ -1,4 +1,4 @@
-//! The contracts of the world's interfaces, as tests that every world runs.
+//! The contracts of `Disk`, `Net` and `Views`, as tests that both the real and the simulated implementations must pass.
 use super::{
     Connection, Direction, Disk, Net, NetError, Pair, Purpose, StoreChange, Tree, TunnelEnd, ViewStore, Views,
 };

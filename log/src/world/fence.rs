@@ -1,4 +1,5 @@
-//! A disk and a network that a halted log cannot use, for a process that outlives the halt.
+//! Wrappers (*fences*) around the disk and the network that stop all writes and connections once the log has halted, that is,
+//! has stopped itself after a fatal error. They matter if the process outlives the halt.
 //!
 //! The tasks of a log take a moment to end. Meanwhile they must not store or send a state that is known to be wrong. The stores of views
 //! need no fence: they are verified when they are opened.
@@ -147,7 +148,7 @@ impl Net for Fenced<Arc<dyn Net>> {
         Box::pin(async move { Ok(fence(self.inner.connect(node, address, purpose).await?, &self.halter)) })
     }
 
-    /// The carrier has a fence already.
+    /// Needs no fence of its own: the connection that carries the tunnel has one.
     fn open_tunnel(&self, carrier: Connection, end: TunnelEnd) -> BoxFuture<'_, Result<Connection, NetError>> {
         self.inner.open_tunnel(carrier, end)
     }

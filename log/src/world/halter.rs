@@ -1,4 +1,4 @@
-//! What a halt does: it ends the process, or only the log.
+//! Carries out a *halt*: the log stops itself after a fatal error, such as a failed disk. That ends the process, or only the log.
 use super::{real, scheduler::simulation};
 use crate::{halt::Halt, stop::StopSignal};
 use std::{

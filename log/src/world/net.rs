@@ -1,4 +1,5 @@
-//! Connections between nodes, at the level of packets.
+//! The interface for connections between nodes, which carry packets. A *tunnel* connects two nodes through a third one, for
+//! when they cannot reach each other directly.
 use crate::{id::NodeId, refusals::ConnectionAudit};
 use bytes::Bytes;
 use corduroy_proto::v1::{Packet, PeerMessage, peer_message::Body};
@@ -43,7 +44,7 @@ pub struct Connection {
     pub outgoing: mpsc::Sender<Packet>,
     /// Packets from the other side.
     pub incoming: BoxStream<'static, Result<Packet, NetError>>,
-    /// The node that is proven to be at the other end. `None`: this world proves nothing.
+    /// The node that is proven to be at the other end. `None`: the network does not authenticate nodes.
     pub peer: Option<NodeId>,
 }
 
@@ -53,7 +54,7 @@ impl fmt::Debug for Connection {
     }
 }
 
-/// One end of a tunnel: a connection inside of others, which a third node joins.
+/// One end of a tunnel. Both ends have a connection to a third node, which forwards the bytes of the tunnel between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TunnelEnd {
     /// This node opens it, and expects that node at the other end.

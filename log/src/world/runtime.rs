@@ -1,4 +1,4 @@
-//! The tasks and timers of this folder as the runtime of openraft.
+//! Implements openraft's `AsyncRuntime` with the tasks and timers of `world`, so that Raft runs on tokio or in a simulation.
 use super::{
     Elapsed, Instant, Rng as _, Sleep, TaskError, TaskHandle, Timeout, real, scheduler::simulation, tasks,
     watch::OrderedWatch,

@@ -1,7 +1,7 @@
 //! How a simulation takes the place of tokio on its thread.
 //!
-//! openraft spawns and sleeps by functions without a receiver, so the scheduler cannot be a part of [`Env`](super::Env). Like a tokio
-//! runtime, it belongs to the thread.
+//! openraft spawns and sleeps through functions that take no `self`, so the scheduler cannot be a part of [`Env`](super::Env).
+//! Like a tokio runtime, it is found through a thread-local.
 use super::Instant;
 use crate::halt::Halt;
 use futures::future::BoxFuture;

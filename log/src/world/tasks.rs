@@ -34,7 +34,8 @@ fn spawn_boxed<T: Send + 'static>(task: BoxFuture<'static, T>) -> TaskHandle<T> 
     handle
 }
 
-/// Prepares a task for a simulation: its result goes to the handle. A panic does so too, and then goes on to the scheduler.
+/// Prepares a task for a simulation: its result goes to the handle. A panic is reported to the handle, and then resumed, so
+/// that the scheduler sees it too.
 pub(crate) fn with_handle<T: Send + 'static>(task: BoxFuture<'static, T>) -> (BoxFuture<'static, ()>, TaskHandle<T>) {
     let (sender, receiver) = oneshot::channel();
 

@@ -1,4 +1,4 @@
-//! Stores for views: ordered keys and values that can always be rebuilt.
+//! The interface of the ordered key-value stores that hold views. A *view* is a read model that can always be rebuilt from the log.
 use std::{fmt, ops::Bound, path::Path};
 
 /// Why a store operation failed. The reaction is always the same: discard the store and rebuild the view.
@@ -15,7 +15,7 @@ pub enum StoreError {
     Damaged(String),
 }
 
-/// The name of a tree in a store: up to 32 of a-z and `_`.
+/// The name of a tree, a separate key space in a store: up to 32 of a-z and `_`.
 pub type Tree = &'static str;
 
 /// A key with its value.
@@ -43,11 +43,11 @@ pub struct StoreChange {
 
 /// Creates, opens and removes stores. Each store is a directory.
 ///
-/// **Contract.** A store proves nothing. After a kill or a power cut it may be missing, fail to open, be in an old
-/// state, lack any batch, have damaged keys and values, or belong to another node, so the caller verifies it after
-/// opening. Without a crash these hold: batches are atomic and visible at once, keys are ordered, and a closed store
-/// keeps its contents. No method panics: implementations catch the panics of what they use. Every call may block, so
-/// callers run on a thread of their own.
+/// **Contract.** The content of a store is not trusted. After a kill or a power cut it may be missing, fail to open, be in an
+/// old state, lack any batch, have damaged keys and values, or belong to another node, so the caller verifies it after opening.
+/// Without a crash these hold: batches are atomic and visible at once, keys are ordered, and a closed store keeps its contents.
+/// No method panics: implementations catch the panics of what they use. Every call may block, so callers run on a thread of
+/// their own.
 pub trait Views: fmt::Debug + Send + Sync + 'static {
     /// The names in a directory, sorted; none where the directory is missing.
     fn list(&self, dir: &Path) -> Result<Vec<String>, StoreError>;

@@ -1,6 +1,7 @@
 //! A watch channel that wakes its receivers in the same order in each run.
 //!
-//! That of tokio spreads them over several lists at random. So it only holds the value here, and the receivers wait in one list.
+//! Simulations need that to be reproducible, and tokio's watch channel spreads its waiters over several lists at random. So
+//! here tokio's channel only holds the value, and the receivers wait on one `Notify`.
 #![allow(clippy::disallowed_types, reason = "no task waits on the channel of tokio")]
 
 use openraft_rt::{RecvError, Watch, WatchReceiver, WatchSender, watch::SendError};

@@ -1,4 +1,4 @@
-//! A program: its services, its routes and its command line.
+//! `App`, the builder of a user's program: it collects services, HTTP routes and subcommands, and runs the command line.
 use crate::{
     cli::{self, Failure, Format},
     commands::{self, Subcommand},
@@ -86,7 +86,8 @@ impl App {
         self.node(move |node, _| node.shared_service(service.clone(), S::PARTITIONS))
     }
 
-    /// Sets the async function that carries out an [`Effect`], or replaces it. Each attempt calls a clone of it.
+    /// Sets the async function that carries out an [`Effect`] (a call to the outside that a service asks for), or replaces it. Each
+    /// attempt calls a clone of the function.
     ///
     /// ```
     /// # use corduroy::{App, Effect, Job, contract};
@@ -137,7 +138,7 @@ impl App {
         self.node(move |node, _| node.http(routes.clone()))
     }
 
-    /// Gives refusals their HTTP statuses.
+    /// Sets the HTTP status for each named error with which a service can refuse a command.
     pub fn problems(self, kinds: &[ProblemKind]) -> Self {
         let kinds = kinds.to_vec();
         self.node(move |node, _| node.problems(&kinds))
@@ -188,8 +189,8 @@ impl App {
     /// Reads settings of the program, and adds anything to the [`Builder`] of a node: services that have settings, gRPC
     /// services, gauges. The settings come from the same file and environment as those of the node.
     ///
-    /// `step` also runs with default settings, to list their keys. So it must read each of them in any case, and have no
-    /// other effect.
+    /// `step` is also called with default settings, only to find out which keys it reads. So it must read all its settings
+    /// unconditionally, and have no side effects.
     ///
     /// ```
     /// # use std::time::Duration;

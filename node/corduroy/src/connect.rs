@@ -128,7 +128,7 @@ impl AdminArgs {
 }
 
 impl CredentialsArgs {
-    /// Loads the credentials. `None`: the cluster is open.
+    /// Loads the credentials. `None`: there are none, so the command connects without TLS and does not sign in.
     fn load(&self) -> Result<Option<Credentials>, Failure> {
         let has_other = self.credentials.is_some() || default_credentials().is_some() || Path::new(up::DIR).exists();
         let of_node =
@@ -174,8 +174,8 @@ pub(crate) fn default_credentials() -> Option<PathBuf> {
     default_file(Path::new(""), env::home_dir().as_deref())
 }
 
-/// The default credentials file for commands in `dir`. An open cluster of `corduroy up` there hides the file in `home`, which is
-/// for another cluster.
+/// The default credentials file for commands in `dir`: that of `corduroy up` there, or else the one in `home`. `None` if `corduroy up`
+/// has a cluster without security in `dir`, because the file in `home` is then for another cluster.
 fn default_file(dir: &Path, home: Option<&Path>) -> Option<PathBuf> {
     let up = dir.join(up::DIR);
     let own = up.join("me.cred");
@@ -186,8 +186,9 @@ fn default_file(dir: &Path, home: Option<&Path>) -> Option<PathBuf> {
     file.exists().then_some(file)
 }
 
-/// The addresses that were given, or else those of the credentials, or else those of `corduroy up` in this directory, or
-/// else the usual ports of this machine: node N of `corduroy up` has port `base + N`, and a node with a cluster key has port `base`.
+/// The addresses to connect to. In order of precedence: those that were given, those of the credentials, those of `corduroy up` in this
+/// directory, and the default ports of this machine. By default, node N of `corduroy up` has port `base + N`, and a node with a
+/// cluster key has port `base`.
 fn addresses(
     given: &[String],
     credentials: Option<&Credentials>,

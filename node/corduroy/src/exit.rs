@@ -1,4 +1,6 @@
 //! Exit codes, and the error with which a command ends.
+//!
+//! A node *halts* when it stops itself because it cannot continue safely. Each reason for a halt has a name and an exit code.
 use crate::output::escape_control;
 use corduroy_client::Error;
 use corduroy_log::{Halt, OpenError, backup::BackupError};
@@ -18,7 +20,8 @@ pub const UNKNOWN_OUTCOME: i32 = 4;
 pub const START: i32 = 5;
 /// A disk of the cluster is full.
 pub const FULL: i32 = 6;
-/// A child process of `up` has left the cluster. Other nodes then end with 0, so that no supervisor starts them again.
+/// A node that `up` has started has left the cluster. A node that was started in another way exits with 0 in that case, so that its
+/// supervisor does not restart it.
 pub(crate) const REMOVED_CHILD: i32 = 77;
 /// Interrupted by Ctrl-C before the command was done.
 pub const INTERRUPTED: i32 = 130;

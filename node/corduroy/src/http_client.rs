@@ -1,4 +1,6 @@
 //! HTTP client for the nodes of a cluster. Retries requests under the same idempotency key.
+//!
+//! A *problem* is the JSON body of an error response (RFC 9457). Its name, such as `no-quorum`, says what has failed.
 use crate::exit::Failure;
 use bytes::Bytes;
 use corduroy_runtime::axum::body::Body;
@@ -38,7 +40,7 @@ pub struct HttpResponse {
 }
 
 impl HttpResponse {
-    /// Whether the node lacks the route, or the code of a service.
+    /// Whether the response says that this node does not have the route, or does not run the service. Another node may have it.
     fn is_for_other_program(&self, path: &str) -> bool {
         let lacks_route = self.body["id"].as_str() == path.split('?').next();
         self.problem() == "not-found" && (lacks_route || self.body["service"].is_string())
@@ -47,7 +49,7 @@ impl HttpResponse {
     /// Name of the problem, such as `no-quorum`. Empty if the body is not a problem.
     pub fn problem(&self) -> &str {
         match self.body["type"].as_str().and_then(|kind| kind.rsplit('/').next()).unwrap_or_default() {
-            // The program has no kind with its name.
+            // These two types are generic: the program has declared no `ProblemKind` for this error, so its name is in `reason`.
             kind @ ("refused" | "not-found") => self.body["reason"].as_str().unwrap_or(kind),
             kind => kind,
         }
@@ -318,7 +320,7 @@ impl HttpClient {
                     }
                     continue;
                 }
-                // Only an operator can end the hold, so a retry cannot help.
+                // A restored cluster executes no commands until an operator resumes it, so a retry cannot help.
                 Ok(response) if response.problem() == "cluster-held" => {
                     return Ok(HttpResponse { retries: attempt, ..response });
                 }

@@ -1,4 +1,6 @@
 //! Common code of the commands that use the HTTP API: connection flags, requests, and output of the response.
+//!
+//! A *problem* is the JSON body of an error response (RFC 9457). It has a name, such as `disk-full`, and a `detail` for people.
 use crate::{
     cli::block_on,
     connect::CredentialsArgs,
@@ -287,7 +289,7 @@ pub(super) fn refusal(request: &Request, response: &HttpResponse) -> Failure {
     let code = if matches!(status, 400 | 422) { exit::USAGE } else { exit::FAILED };
 
     let Some(detail) = response.body["detail"].as_str() else {
-        // The routes of a program need not answer with problems.
+        // The program's own routes may answer with an error body that is not a problem.
         return match response.header("corduroy-node") {
             Some(_) => Failure::new(code, format!("HTTP status {status}: {}", cell(&response.body))),
             None => Failure::refused(format!(

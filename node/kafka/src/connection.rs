@@ -1,10 +1,13 @@
-//! A connection: sign-in, and then requests and their responses, in the same order.
+//! Serves a Kafka connection: first the SASL sign-in, then requests, which are answered in the order of their arrival.
 //!
 //! ```text
 //! receive: reads a request, and submits it if it is a Produce ─▶ [64 requests] ─▶ respond: finishes one after the other
 //! ```
 //!
 //! The protocol has no error for a request that cannot be decoded. So the connection is closed, and the node logs why.
+//!
+//! A `Stranger` is a client that has not signed in, and a `Session` is one that has. A `Memory` reserves part of the node's memory budget
+//! for clients until it is dropped.
 use crate::{
     codec::{Code, Field, Reader, frame, messages::*},
     context::{Context, NoResponse, check_in_cluster},
@@ -115,7 +118,7 @@ async fn read_length(input: &mut (impl AsyncRead + Unpin), max: usize) -> Result
     }
 }
 
-/// The caller must have counted the memory for the bytes.
+/// The caller must have limited `length`, or reserved that much memory.
 async fn read_bytes(input: &mut (impl AsyncRead + Unpin), length: usize) -> Result<Bytes, End> {
     let mut bytes = vec![0; length];
     input.read_exact(&mut bytes).await?;
@@ -169,7 +172,7 @@ async fn sign_in(stream: &mut ClientStream, stranger: &Stranger) -> Result<Sessi
     let response = match (&session, &header) {
         (Ok(_), Some(header)) => encode(header, SaslAuthenticateResponse::default()),
         (Ok(_), None) => vec![0; 4],
-        // Clients take an error for final, but try again after a lost connection.
+        // Close without a response: clients treat a SASL error as final, but retry after a lost connection.
         (Err(NotSignedIn::Unavailable | NotSignedIn::OverQuota), _) | (Err(_), None) => Vec::new(),
         (Err(why), Some(header)) => encode(
             header,
@@ -232,7 +235,7 @@ async fn receive<'c>(
     }
 }
 
-/// What requests leave for later ones of their connection.
+/// State that a connection keeps between its requests.
 #[derive(Default)]
 struct Remembered {
     positions: Positions,
@@ -241,19 +244,21 @@ struct Remembered {
 
 async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<Queued<'_>>) -> Result<(), End> {
     let mut remembered = Remembered::default();
-    // When the last response was ready in time, and when the last response to a Fetch was ready.
+    // A request that can undo a later change, such as an offset commit, is refused if it is too old (`check_recent`): the client may have
+    // given up and continued at another node. The age counts from `on_time_at`, when the last request other than a Fetch finished without
+    // being too old. `fetched_at` is when the last Fetch finished.
     let mut on_time_at = Instant::now();
     let mut fetched_at = Instant::now();
 
     while let Ok(Some(Queued { mut cx, work, received_at, memory })) = timeout(IDLE_TIMEOUT, queue.recv()).await {
-        // Some clients commit on the connection on which they wait for records.
+        // Some clients send a commit behind a waiting Fetch on the same connection. That wait does not count towards its age.
         let is_commit = matches!(work, Work::Other(Request::OffsetCommit(_)));
         let is_fetch = matches!(work, Work::Other(Request::Fetch(_)));
         cx.session.count_age_from(if is_commit { on_time_at.max(fetched_at) } else { on_time_at }.into_std());
 
         let response = match work {
             Work::Appends { response, is_awaited: true } => Ok(encode(&cx.header, response.await)),
-            // Only the end of the connection tells this producer to look for the leader again.
+            // With `acks=0` there is no response. So a failure closes the connection, which makes the producer look up the leader again.
             Work::Appends { response, .. } => {
                 let results = response.await.topics.into_iter().flat_map(|topic| topic.partitions);
                 results

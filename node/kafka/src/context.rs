@@ -1,4 +1,4 @@
-//! What the handlers of requests share: the sender, the brokers, and the errors of the log as Kafka's.
+//! Helpers for all Kafka request handlers: rights of the sender, lookup of brokers and leaders, and Kafka error codes for `LogError`.
 use crate::codec::{
     Code, Error,
     messages::{Broker, RequestHeader, Topic},
@@ -15,11 +15,12 @@ use tokio::time::{Instant, sleep};
 
 /// Partitions of a request that are handled at once.
 const CONCURRENT_PARTITIONS: usize = 256;
-/// How long a request waits for an election. A client that is told of no leader pauses for longer than one takes.
+/// How long a request waits for an election. Waiting is faster than answering "no leader": clients then back off for longer than an
+/// election takes.
 pub(crate) const ELECTION_WAIT: Duration = Duration::from_millis(250);
 pub(crate) const ELECTION_POLL: Duration = Duration::from_millis(10);
 
-/// A request without its body.
+/// The sender, header and settings of a request.
 pub(crate) struct Context {
     pub session: Session,
     pub header: RequestHeader,
@@ -87,7 +88,8 @@ impl Context {
         error
     }
 
-    /// A partition that this node leads. A leader that is cut off does not count, or its consumers would wait for ever.
+    /// The partition, if this node leads it. A leader that is cut off from the majority returns an error, or its consumers would wait
+    /// forever.
     pub(crate) fn led_partition(&self, topic: &str, index: u32) -> Result<Partition, Error> {
         check_name(topic)?;
         match self.log().partition(topic, index) {
@@ -98,7 +100,8 @@ impl Context {
         }
     }
 
-    /// The nodes that have a Kafka port and are connected to this one. If this one is cut off, all of them: clients must find the others.
+    /// The nodes that have a Kafka port and are connected to this one. If this node is cut off from the majority, it also lists the
+    /// disconnected nodes, so that clients can find them.
     pub(crate) fn brokers(&self) -> Vec<Broker> {
         let mut members = self.log().members();
         let gone = self.log().disconnected_peers();
@@ -109,7 +112,7 @@ impl Context {
         members.into_iter().filter_map(to_broker).collect()
     }
 
-    /// The leader of a partition, if it is known to work.
+    /// The leader of a partition, as far as this node knows. This node names itself only if `led_partition` succeeds.
     pub(crate) fn leader(&self, topic: &str, index: u32) -> Option<i32> {
         let leader = self.log().leadership(topic, index).ok()?.leader?;
         (leader != self.log().node() || self.led_partition(topic, index).is_ok()).then_some(leader as i32)
@@ -210,7 +213,7 @@ impl From<LogError> for Error {
             LogError::ProducerFenced { .. } => Code::INVALID_PRODUCER_EPOCH,
             LogError::OffsetOutOfRange { .. } | LogError::Trimmed { .. } => Code::OFFSET_OUT_OF_RANGE,
             LogError::Invalid(_) | LogError::TooMany { .. } => Code::INVALID_RECORD,
-            // The only code that all clients take for an unknown outcome.
+            // This is the only code that all clients treat as an unknown outcome.
             _ => Code::REQUEST_TIMED_OUT,
         };
         code.because(error)

@@ -2,7 +2,8 @@
 //!
 //! **Invariant**: only applied records are sent, from the requested offset on and without gaps.
 //!
-//! **Invariant**: an offset is past the end only if a majority confirms that. A consumer would silently skip or repeat records.
+//! **Invariant**: an offset is reported as past the end only after a majority has confirmed the end. A false OFFSET_OUT_OF_RANGE would
+//! make the consumer reset its offset, and silently skip or repeat records.
 use crate::{
     codec::{Code, Error, batch, messages::*},
     context::{Context, NoResponse, arrange, flatten, for_each_partition, millis},
@@ -33,7 +34,7 @@ type Pages = BoxStream<'static, Result<Vec<Record>, LogError>>;
 /// Where the last fetch of a connection has ended in each partition. A fetch that continues there needs no search.
 pub(crate) type Positions = HashMap<(PartitionId, Offset), Pages>;
 
-/// A partition of a fetch.
+/// The progress of a fetch in one partition.
 struct Reading {
     partition: Partition,
     next: Offset,
@@ -43,14 +44,14 @@ struct Reading {
     is_full: bool,
 }
 
-/// The bytes of records that a response has and may have, and the memory that is counted for them.
+/// The bytes of records in a response so far, their limit, and the memory that is reserved for them.
 struct Budget {
     used: usize,
     max_bytes: usize,
     memory: Vec<Memory>,
 }
 
-/// Consumers try again after these codes. Most others are final for them.
+/// Maps a read error to a code from which consumers recover. They treat most other codes as final.
 fn read_error(error: LogError) -> Code {
     match error {
         LogError::Trimmed { .. } => Code::OFFSET_OUT_OF_RANGE,

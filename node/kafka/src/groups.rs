@@ -1,4 +1,5 @@
-//! The requests of consumer groups. Each becomes a call to the coordinator, which is repeated while it has to wait for other members.
+//! Kafka's consumer group requests. Each becomes a call to the group coordinator, the leader of `_groups/0`. The call is repeated while
+//! the coordinator answers `Wait`, because it waits for other members. "Classic" is Kafka's protocol of JoinGroup and SyncGroup.
 use crate::{
     codec::{Code, Error, Field, Reader, messages::*},
     context::{Context, NoResponse, code_of},
@@ -80,7 +81,7 @@ pub(crate) async fn call(
             answer => return Ok(answer.map_err(|error| group_error(cx, error))?.group.unwrap_or_default()),
         }
 
-        // Otherwise two processes with one instance id would replace each other in turns.
+        // A repeated join is not a new member. Otherwise two processes with the same instance id would keep replacing each other.
         if let Some(Action::Join(join)) = &mut call.action {
             join.is_new = false;
         }
@@ -151,7 +152,7 @@ pub(crate) async fn join(cx: &Context, issued: &mut Option<String>, request: Joi
         session_timeout_ms,
         rebalance_timeout_ms: rebalance_timeout_ms.try_into().unwrap_or(session_timeout_ms),
         subscriptions: readable_subscriptions(cx, &protocols[0].bytes),
-        // Copies, because the coordinator would keep the whole request with a part of it.
+        // Copy the bytes: a slice would keep the buffer of the whole request alive at the coordinator.
         protocols: protocols
             .into_iter()
             .map(|NamedBytes { name, bytes }| Protocol { name, metadata: bytes.to_vec().into() })
@@ -257,7 +258,7 @@ pub(crate) async fn leave(cx: &Context, request: LeaveGroup) -> LeaveGroupRespon
 }
 
 pub(crate) async fn list(cx: &Context) -> ListGroupsResponse {
-    // Tools ask every broker, and join the lists.
+    // Tools ask every broker and concatenate the lists, so only the coordinator returns groups.
     if cx.coordinator().is_some_and(|broker| broker.id != cx.log().node() as i32) {
         return ListGroupsResponse::default();
     }

@@ -1,6 +1,8 @@
-//! OffsetCommit and OffsetFetch: the cursors with the name of a group.
+//! OffsetCommit and OffsetFetch. A group's offset is stored in the partition that it refers to, as a cursor with the name of the group.
+//! Each commit carries a fence: a number that the coordinator raises with every generation. A cursor refuses a commit with a lower fence
+//! than its own, so a member of an old generation cannot overwrite a newer offset.
 //!
-//! **Invariant**: a partition that does not answer is an error, and never one without an offset. That would reset the consumer.
+//! **Invariant**: a partition that does not answer is reported as an error, never as "no offset", which would reset the consumer.
 use crate::{
     codec::{Code, Error, messages::*},
     context::{Context, code_of, flatten, for_each_partition},
@@ -14,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The longest metadata of a cursor.
 const METADATA_BYTES: usize = 4096;
 
-/// The code with which a client tries again: here, or at another node if this one may be cut off.
+/// The error code that makes a client retry: at this node if it is the coordinator, otherwise after a new search for the coordinator.
 fn try_again(cx: &Context) -> Code {
     match cx.coordinator() {
         Some(broker) if broker.id == cx.log().node() as i32 => Code::COORDINATOR_LOAD_IN_PROGRESS,
@@ -27,7 +29,8 @@ fn check_committable(cx: &Context, topic: &str) -> Result<(), Error> {
     cx.check_read(topic)
 }
 
-/// Checks the member and its generation, and returns the fence of that generation.
+/// Has the coordinator check the member and its generation, and returns the group's fence. `above`: the fence of a cursor that has
+/// refused a commit, or 0. If it is higher than the group's fence, the coordinator raises the group's fence above it.
 async fn fence(cx: &Context, request: &OffsetCommit, topics: Vec<String>, above: u64) -> Result<u64, Error> {
     let member = sender(request.member.clone(), request.instance.clone());
     Ok(call(cx, &request.group, member, request.generation, Action::Commit(FenceRequest { topics, above }))
@@ -63,7 +66,7 @@ async fn commit_one(
     if metadata.len() > METADATA_BYTES {
         return Err(Code::OFFSET_METADATA_TOO_LARGE.because("the metadata has more than 4096 bytes"));
     }
-    // A member would repeat any other error for minutes. With this one it joins again, and goes on without the partition.
+    // After any other error, a member would retry for minutes. After this one it rejoins, and continues without the partition.
     if request.generation >= 0 && cx.lacks_majority(topic, *index) {
         return Err(Code::REBALANCE_IN_PROGRESS.because(format!("{topic}/{index} has no majority")));
     }
@@ -71,7 +74,8 @@ async fn commit_one(
     let commit =
         |fence| cx.session.commit_cursor((topic, *index), &request.group, offset.cast_unsigned(), fence, metadata);
     let committed = match commit(own_fence).await {
-        // Either a later generation has committed, and the coordinator refuses, or the group takes its cursor back.
+        // The cursor has a higher fence. If a later generation has set it, the coordinator now refuses this member. Otherwise the group
+        // gets a fence above it, and the commit is repeated.
         Err(RequestError::Log(LogError::CursorFenced { current, .. })) => {
             commit(fence(cx, request, Vec::new(), current).await?).await
         }
@@ -97,7 +101,7 @@ pub(crate) async fn fetch(cx: &Context, OffsetFetch { group, topics }: OffsetFet
         (topics, checked) => (topics.unwrap_or_default(), checked.err().map(|error| error.code)),
     };
 
-    // An answer can be a thousand times as large as its question.
+    // With its metadata, a partition in the response can be a thousand times as large as in the request.
     remove_duplicates(&mut asked);
     let _memory = cx.session.memory(flatten(&asked).len() * METADATA_BYTES).await;
 

@@ -1,15 +1,16 @@
-//! InitProducerId and Produce. A batch of Kafka becomes one append, and its producer id, epoch and sequence become its stamp.
+//! InitProducerId and Produce. A Kafka batch becomes one append. Its producer id, epoch and sequence become the `ProducerStamp` by which
+//! the partition detects duplicates and gaps.
 //!
-//! A partition lets an unknown producer begin at any sequence, as clients expect. So a second batch must not overtake a first one that
-//! fails. Three rules of a connection prevent that:
+//! A partition accepts any first sequence from a producer that it does not know, as Kafka clients expect. So if batch 1 fails, the
+//! partition cannot detect that batch 2 overtakes it. Each connection prevents that with three rules:
 //!
 //! - Until a producer has succeeded in a partition, its batches are not pipelined.
-//! - After a failure, its later batches are refused, until it repeats the failed one or those on their way have arrived.
-//! - An unknown producer begins above sequence 0 only with a batch that it repeats. Its first one may still be on its way to another node.
-//!   Clients repeat their batches in order, and take the success of one for that of all before it.
+//! - After a batch fails, later batches of its producer are refused until the failed one is repeated, for at most `FAILURE_MEMORY`.
+//! - A batch of an unknown producer with a sequence above 0 is refused once, and accepted when it is repeated: an earlier batch may still
+//!   be on its way to another node. Clients repeat batches in order, and assume that a success also covers all earlier batches.
 //!
-//! For the same reason, only a repeated batch is told that it is out of order. librdkafka answers that error with a new epoch in all
-//! partitions, under which it sends batches again that may be stored.
+//! For the same reason, only a repeated batch gets the error OUT_OF_ORDER_SEQUENCE_NUMBER. After that error, librdkafka starts a new
+//! epoch in all partitions and resends its batches, which duplicates those that are already stored.
 use crate::{
     codec::{
         Code, Error,
@@ -36,7 +37,7 @@ use tokio::{
 /// Bounds on the time for which a request waits while a partition is busy.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
-/// After this time, a producer may have repeated a failed batch at another node.
+/// How long a failed batch blocks later ones. After this time, the producer may have repeated it at another node.
 const FAILURE_MEMORY: Duration = Duration::from_secs(2);
 /// Partitions of which a connection remembers the last outcome.
 const MAX_PARTITIONS: usize = 2048;
@@ -48,7 +49,7 @@ pub(crate) fn init_producer(cx: &Context, request: InitProducerId) -> InitProduc
     }
 }
 
-/// With any other code, librdkafka would try again until its timeout.
+/// The error for a transactional request. With any other code, librdkafka would retry until its timeout.
 pub(crate) fn refuse_transactions(cx: &Context) -> Error {
     cx.logged(Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.because(NO_TRANSACTIONS))
 }
@@ -98,7 +99,8 @@ impl Outcomes {
 
 type PendingAck = BoxFuture<'static, Result<Ack, Error>>;
 
-/// Submits the batches of a request in order. When this returns, the next request may follow; the result is its response.
+/// Submits the batches of a request in order. Once this returns, the next request may be submitted. The returned future yields the
+/// response.
 pub(crate) async fn submit<'c>(
     cx: &Context,
     outcomes: &'c Outcomes,
@@ -202,7 +204,7 @@ async fn submit_batch(
     };
     loop {
         match partition.submit_with(&records, &options) {
-            // An error would reorder the records of a producer that is not idempotent.
+            // Retry here: after an error, a producer that is not idempotent would resend this batch behind later ones.
             Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline => sleep(retry_after).await,
             ack => return Ok(Box::pin(ack?.map_err(translate))),
         }
@@ -218,7 +220,7 @@ fn to_stamp(cx: &Context, Producer { id, epoch, sequence }: Producer) -> Produce
     }
 }
 
-/// Makes a client wait for its batches at other nodes, and send all again in order.
+/// An error that makes the client wait for its batches in flight to other nodes, and then resend all of them in order.
 fn refuse_early_batch() -> Error {
     Code::NOT_LEADER_OR_FOLLOWER.because("not appended: send the earlier batches first, or this one again")
 }

@@ -1,4 +1,4 @@
-//! Metadata, CreateTopics, DeleteTopics and DescribeConfigs.
+//! Kafka's requests about topics: Metadata, CreateTopics, DeleteTopics and DescribeConfigs.
 use crate::{
     codec::{Code, Error, messages::*},
     context::{Context, ELECTION_POLL, ELECTION_WAIT, NoResponse, check_name, code_of},
@@ -90,7 +90,7 @@ async fn find_or_create(cx: &Context, names: Vec<String>, allows_creation: bool)
 }
 
 fn list_visible(cx: &Context) -> Result<FoundTopics, NoResponse> {
-    // There is no error for the whole list, and a short one would tell consumers that their topics are gone.
+    // The response has no error code for the whole list, and an incomplete list would tell consumers that their topics are deleted.
     let all = cx.log().list_topics().map_err(NoResponse::NotInCluster)?;
     Ok(all.into_iter().filter(|topic| may_see(cx, &topic.name)).map(|topic| (topic.name.clone(), Ok(topic))).collect())
 }

@@ -1,7 +1,8 @@
-//! Keeps partitions that have no majority out of the assignments of consumers.
+//! Withholds partitions from the assignments of consumers while this node reaches no majority of their replicas.
 //!
-//! A group's offset is stored in its partition, and Kafka clients read nothing until they have the offsets of all their partitions. So one
-//! partition that is down would stop a consumer on all others. A member joins again when one of its partitions goes or comes back.
+//! A group's offset is stored in the partition that it refers to, and Kafka clients read nothing until they have the offsets of all their
+//! partitions. So one unavailable partition would stop a consumer on all others. A member is told to rejoin when one of its partitions
+//! loses or regains its majority.
 use crate::{
     codec::{Field as _, Reader, messages::ConsumerAssignment},
     context::Context,

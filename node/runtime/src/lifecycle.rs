@@ -1,4 +1,4 @@
-//! Where a running node is between its start and its end.
+//! The phase of a running node: recovering its log, open, leaving or stopping. Its servers and tasks share this state.
 //!
 //! ```text
 //!   recovering ─ set_log ─▶ open ─ set_leaving ─▶ leaving: unready, but serving ─ stop ─▶ stopping: servers and tasks end

@@ -152,8 +152,8 @@ async fn set_credit(payments: &Caller<Payment>, Account { customer_id: id, credi
     send_to_payment(&payments.for_step(format!("fill {id}")), &id, change).await.map(drop)
 }
 
-/// Removes all free stock and all available credit, and cancels unpaid orders. Orders of a batch init that have not
-/// changed since are not cancelled. Orders, accounts and products stay in the log, so their ids stay in use.
+/// Removes all free stock and all available credit, and cancels unpaid orders. Orders that were created in bulk (a batch init, see
+/// `seeds.rs`) and have not changed since are not cancelled. Orders, accounts and products stay in the log, so their ids stay in use.
 async fn clear(
     orders: Caller<Order>,
     payments: Caller<Payment>,

@@ -1,4 +1,6 @@
 //! Checks and parses ids, numbers and names. `path` names the checked field in the error.
+//!
+//! A batch init, or seed, creates many users, items or orders at once, with the ids `0` to `n - 1`.
 use corduroy::Problem;
 
 pub(crate) use corduroy::http::names::{id, is_id, one_of};

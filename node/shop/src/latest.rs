@@ -1,4 +1,4 @@
-//! Lists of recently changed aggregates, newest first. Other lists are sorted by key.
+//! Lists of recently changed aggregates (orders, items, users and so on), newest first. Other lists are sorted by key.
 //!
 //! The last events of each partition tell which aggregates changed. Then their current state is read.
 use corduroy::{

@@ -1,5 +1,5 @@
-//! The services of the demo shop, one folder per service. Together they cover the features of the reference systems
-//! (`docs/shop/coverage.md`).
+//! The services of the demo shop, one folder per service. Together they reimplement the features and HTTP APIs of five existing
+//! applications, the reference systems (`docs/shop/coverage.md`).
 //!
 //! ```text
 //!   order ──CheckoutStarted──▶ payment ──held──▶ order ──StockRequested──▶ stock ──held──▶ order ──▶ OrderConfirmed

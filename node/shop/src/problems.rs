@@ -1,4 +1,4 @@
-//! The kinds of problems of the shop.
+//! The kinds of errors ("problems") in the shop's HTTP responses. Each has a name, a status, a title, a cause and advice for the client.
 use corduroy::axum::http::StatusCode;
 use corduroy::http::ProblemKind;
 

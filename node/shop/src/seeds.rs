@@ -1,4 +1,4 @@
-//! Batch init: creates many users, items or orders by one command per partition.
+//! HTTP routes for a batch init, also called a seed: creates many users, items or orders with one command per partition.
 //!
 //! When a request is repeated with the same idempotency key, partitions that have executed their command do not execute
 //! it again.

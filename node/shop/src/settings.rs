@@ -1,5 +1,5 @@
-//! Settings of the services. Only `decide` and `sources` read them, never `evolve`: a changed setting does not change how
-//! old events are applied.
+//! Settings of the services, their defaults, and the calculation of tax. Settings are read only to decide on inputs (`decide`,
+//! `sources`), never to apply events (`evolve`). So a changed setting does not change how old events are applied.
 use crate::voucher::rules::{STRATEGIES, Strategy};
 use std::time::Duration;
 

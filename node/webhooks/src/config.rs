@@ -1,4 +1,4 @@
-//! The settings of webhooks: pauses, allowed hosts, signing secrets and trusted certificates.
+//! The settings of webhooks: timeout, pauses between retries, allowed hosts, signing secrets and trusted certificates.
 use crate::signature::{Secret, Secrets};
 use crate::{BodyFormat, rules::RETRY};
 use corduroy_runtime::config::SettingsReader;
@@ -76,7 +76,7 @@ pub fn read_secrets(reader: &mut SettingsReader, key: &str) -> Secrets {
     secrets.into_iter().collect()
 }
 
-/// Parses `NAME=SECRET`. `names` has the names before this one, and gets this one, too.
+/// Parses `NAME=SECRET`, and adds the name to `names`. Refuses a name that is already there.
 fn parse_secret(text: &str, names: &mut BTreeSet<String>) -> Result<(String, Secret), &'static str> {
     let (name, secret) = text.split_once('=').ok_or("must be a name and a secret such as \"main=whsec_...\"")?;
     let name = name.trim().to_owned();

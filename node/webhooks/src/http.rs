@@ -1,4 +1,4 @@
-//! HTTP routes of webhooks.
+//! HTTP routes that manage webhooks. The service stores a webhook as a subscription, and its pending calls in queues called groups.
 use super::{
     calls::target,
     rules::{Webhook, group_prefix, id_of, is_group},
@@ -387,7 +387,7 @@ async fn list(webhooks: Caller<Webhook>, paging: Paging) -> Result<Response, Pro
     Ok(paging.respond(Vec::from_iter(subscriptions.map(SubscriptionJson::of)), next))
 }
 
-/// Shows a subscription and all its pending calls. There are few more than 1000, because then the sender reads no new events.
+/// Shows a subscription and all its pending calls. The list needs no paging: no new events are read while 1000 calls are pending.
 async fn show(webhooks: Caller<Webhook>, Path(id): Path<String>) -> Result<Json<SubscriptionJson>, Problem> {
     let id = names::id("id", &id)?;
     let subscription = find(&webhooks, id).await?.ok_or_else(|| Problem::unknown("subscription", id))?;

@@ -1,6 +1,7 @@
-//! Writes the JSON of `serde_json`, except that equal values have equal bytes, and that nothing is lost silently.
+//! A JSON serializer for stored values. It writes what `serde_json` writes, with two differences. Maps and hash sets are sorted, so
+//! equal values have equal bytes on all nodes. Values that JSON would change, such as NaN or `Some(None)`, are errors.
 //!
-//! Libraries for canonical JSON sort objects. They cannot sort a `HashSet`, which is an array by then.
+//! Libraries for canonical JSON are not enough: they sort objects, but see a `HashSet` only as an array, whose order they must keep.
 use serde::{
     Serialize, Serializer,
     ser::{self, Error as _},

@@ -1,6 +1,8 @@
 //! The *contract* of a Corduroy service: its name and the types of its messages, without its rules. It is all that
 //! another service or a client needs to read its events and states, and to send it commands.
 //!
+//! A service keeps one state for each key, called an *aggregate*. Commands ask to change an aggregate, and events record its changes.
+//!
 //! ```
 //! use serde::{Deserialize, Serialize};
 //!
@@ -63,7 +65,8 @@ impl Error for CodecError {}
 pub trait Contract: 'static {
     /// Name of the service and of its topic: up to 63 of a-z, 0-9, '.', '_' and '-'. `none` and `alerts` are reserved.
     const NAME: &'static str;
-    /// A request to change an aggregate. Commands come from clients, timers, effects and sources.
+    /// A request to change an aggregate. It comes from a client, a timer, an effect (a call to the outside that returns its result as
+    /// a command), or a source (another topic that the service reads).
     type Command: Storable + Serialize;
     /// What has happened to an aggregate. Events are permanent: later builds must be able to read them.
     type Event: Storable + Serialize;

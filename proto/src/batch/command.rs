@@ -1,9 +1,12 @@
-//! The parts of a command batch besides its events: offsets of the sources it read, and its effects.
+//! The parts of a command batch besides its events. A command batch is what the leader of a service has decided together.
+//!
+//! Its *sources* are the partitions of other topics from which it has read inputs. Its *effects* are bytes that list its inputs
+//! and their results other than events, such as replies and timers.
 use super::Batch;
 use bytes::{Buf, BufMut, Bytes};
 
-/// The range of a source that a command batch has read. The batch is rejected unless the source's offset was `from`,
-/// and moves it to `to`.
+/// The range of a source that a command batch has read. The batch is rejected unless the service has read that source exactly up to
+/// `from`. An accepted batch advances that offset to `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SourceAdvance {
     /// Raw id of the partition that was read.

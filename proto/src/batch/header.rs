@@ -1,4 +1,7 @@
 //! The header of a batch. It has everything that a replica needs to accept or reject the batch.
+//!
+//! *Log time* is the time that the leader gives a batch. A *command batch* is what the leader of a service has decided together;
+//! `command.rs` explains its sources and effects. A *cursor* is the stored offset of a consumer.
 use super::{BatchError, KeyDigest, ProducerId, ProducerStamp};
 use bytes::{Buf, BufMut};
 
@@ -100,7 +103,8 @@ pub struct BatchHeader {
     pub count: u32,
     /// Log time, microseconds since 1970.
     pub time: u64,
-    /// No majority of the clocks has confirmed `time`, so the batch may be younger than it says.
+    /// The clocks of a majority of the nodes have not confirmed `time`, so the batch may have been written later. Retention then
+    /// counts its age from the next batch with a confirmed time.
     pub is_time_unconfirmed: bool,
     /// Conditions under which the batch is accepted.
     pub conditions: Conditions,

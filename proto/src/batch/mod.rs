@@ -4,6 +4,9 @@
 //! disks, followers and subscribers, and are verified on each arrival. This module has only the format; `corduroy_log`
 //! gives it its meaning. `docs/internals/disk-format.md` documents every byte, and golden tests enforce it.
 //!
+//! A batch holds appended records, or changes of cursors (the stored offsets of consumers), or it is a *command batch*: what the
+//! leader of a service has decided together (see `command.rs`). *Log time* is the time that the leader gives a batch.
+//!
 //! ```text
 //! header       version u8 = 1 │ kind u8 │ flags u16 │ count u32 │ log time u64 (µs since 1970)
 //!   flag 1     expected end u64

@@ -1,4 +1,5 @@
-//! Producer ids and sequence numbers, which detect repeated appends; and digests of keys.
+//! Values in the conditions of a batch header: producer ids and sequence numbers, which detect repeated appends, and digests of
+//! keys, by which a conditional append names its key.
 use std::fmt;
 
 /// Id of a producer: random bytes that the producer chooses. Repeated appends are detected among those with the same

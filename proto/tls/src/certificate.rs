@@ -1,4 +1,4 @@
-//! Makes the certificates of authorities and nodes, and reads which node a certificate names.
+//! Makes the certificates of nodes and of the cluster's certificate authority (CA), and reads which node a certificate names.
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

@@ -1,4 +1,4 @@
-//! TLS of clients.
+//! The client side of TLS. It verifies nodes against the certificate authorities in the client's credentials file.
 use crate::{
     Credentials, KeyError,
     own_certificate::KNOWS_CLUSTER,

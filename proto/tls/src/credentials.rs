@@ -1,7 +1,7 @@
 //! Credentials: a file by which a client connects to a cluster and signs in.
 //!
-//! The file has lines `name: value`, and then the authorities as PEM. Programs that expect a file of authorities, such as
-//! `curl --cacert`, skip the lines before them, so the same file serves both.
+//! The file has lines `name: value`, and then the cluster's certificate authorities as PEM. Programs that expect a CA file, such as
+//! `curl --cacert`, skip the lines before the PEM, so they accept a credentials file, too.
 use crate::{KeyError, Token, certificate, files::load, values::Values};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use std::path::Path;
@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 const NAMES: [&str; 6] = ["name", "cluster", "token", "grpc", "admin", "http"];
 const COMMENT: &str = "# Credentials for a Corduroy cluster. Keep this file secret: its token is like a password.\n";
-/// Memory for the text of a file. A text that grows leaves copies of its secrets behind.
+/// Initial capacity for the text of a file. A `String` that reallocates would leave copies of its secrets in freed memory.
 const TEXT_BYTES: usize = 16 << 10;
 
 /// Addresses (`host:port`) of all nodes, by port.
@@ -27,7 +27,7 @@ pub struct Addresses {
 /// Content of a credentials file: what a client needs to connect and sign in.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    /// Name of the principal.
+    /// Name of the person or program that signs in (the principal).
     pub name: String,
     /// Id of the cluster.
     pub cluster: [u8; 16],

@@ -1,4 +1,5 @@
-//! Errors of cluster keys and credentials.
+//! Errors of the two files with secrets: the cluster key, which all nodes share, and the credentials of a client.
+//! A *rotation* replaces a cluster key in two steps (see `key.rs`).
 use std::{io, path::PathBuf};
 use thiserror::Error;
 

@@ -1,5 +1,8 @@
 //! The cluster key: a file that makes a machine a member of the cluster.
 //!
+//! It holds the cluster's certificate authority (the *authority*), with which each node signs its own certificate. A *rotation*
+//! replaces the authority and the secret in two steps: the first adds new ones, and the second removes the old ones.
+//!
 //! The file has lines `name = value`; values without another format are base64:
 //!
 //! ```text
@@ -8,7 +11,7 @@
 //! key         private key of the authority (PKCS #8)
 //! authority   certificate of the authority
 //! expires     when the authority expires
-//! link        certificate of a later authority, by the one before it: once for each of the last five rotations
+//! link        certificate of a newer authority, signed by the previous one: one for each of the last five rotations
 //! old_secret, trusted     secret and authority from before a rotation, until it is finished
 //! ```
 //!
@@ -32,7 +35,7 @@ use std::{
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-/// Name of the principal that signs in with the cluster key. It may do everything.
+/// Name of the principal (the identity of a caller) that signs in with the cluster key. It may do everything.
 pub const CLUSTER_KEY: &str = "cluster-key";
 
 /// Validity of an authority: ten years.
@@ -42,7 +45,7 @@ const LINKS: usize = 5;
 const NAMES: [&str; 8] = ["cluster", "secret", "key", "authority", "expires", "link", "old_secret", "trusted"];
 const COMMENT: &str =
     "# Cluster key of Corduroy. Each node needs this file. Give it to nobody else: it allows everything.\n";
-/// Memory for the text of a file. A text that grows leaves copies of its secrets behind.
+/// Initial capacity for the text of a file. A `String` that reallocates would leave copies of its secrets in freed memory.
 const TEXT_BYTES: usize = 64 << 10;
 
 /// Content of a cluster key file. `Debug` shows only cluster and fingerprint.

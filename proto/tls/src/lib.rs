@@ -7,8 +7,8 @@
 //!      └──▶ Credentials: token, authorities and addresses ───────────────────────────────▲
 //! ```
 //!
-//! A cluster key holds an authority. Each node makes its own certificate from it, in memory and for 30 days, so no
-//! certificate has to be copied or renewed by hand. `Connector` (feature `connector`) connects HTTP and gRPC clients.
+//! A cluster key holds a certificate authority (the *authority*). Each node signs its own certificate with it, in memory and for 30
+//! days, so no certificate has to be copied or renewed by hand. `Connector` (feature `connector`) connects HTTP and gRPC clients.
 //!
 //! **Invariant:** a node is accepted for what its certificate says (`corduroy://CLUSTER/node/2`), never for its address
 //! or host name. Standard clients, such as browsers, compare the host name instead, and so does [`ClientTls`] at a proxy.

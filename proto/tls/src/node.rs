@@ -1,4 +1,7 @@
 //! TLS of a node: with other nodes, which prove themselves by certificates, and with clients, which do not.
+//!
+//! The node signs its certificate with the certificate authority in the cluster key, the file that all nodes share. An operator can
+//! replace that authority while the node runs (a *rotation*, see `key.rs`).
 use crate::{
     ClusterKey, KeyError, OwnCertificate, Protocol,
     certificate::named_node,
@@ -180,8 +183,8 @@ impl NodeTls {
         acceptor.accept(stream).await.map_err(explain)
     }
 
-    /// Whether the authority of this certificate is still trusted. `false` after the end of a rotation that the other
-    /// node has missed: its connections should be closed. The certificate may have expired since the handshake.
+    /// Whether the authority of this certificate is still trusted. `false` if a rotation has finished here and the other node still
+    /// used the old key; the caller should then close the connection. Expiry is checked for the time of the handshake, not for now.
     pub fn trusts(&self, peer: &PeerCertificate) -> bool {
         let settings = self.settings();
         peer.chain.split_first().is_some_and(|(own, others)| settings.verifier.verify(own, others, peer.time).is_ok())

@@ -1,4 +1,5 @@
-//! A certificate of another authority, for the clients that do not know the authority of the cluster.
+//! A certificate that the operator supplies, such as one from a public certificate authority. A node shows this *own* certificate
+//! to clients that do not know the cluster's authority, such as browsers.
 use crate::{KeyError, files::load, verifier::provider};
 use rustls::{
     Error,
@@ -12,7 +13,8 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
-/// A client that offers this protocol (ALPN) trusts the authority of the cluster. It is never selected.
+/// Marker in the list of ALPN protocols: a client that offers it trusts the authority of the cluster. A node never selects it as
+/// the protocol.
 pub(crate) const KNOWS_CLUSTER: &[u8] = b"corduroy-authority";
 
 /// A certificate and its private key, from two PEM files.

@@ -1,4 +1,4 @@
-//! Lines with names and values, in cluster keys and credentials.
+//! Parses the lines `name = value` of a cluster key file, and the lines `name: value` of a credentials file.
 use crate::KeyError;
 
 /// Named values of a file, in its order. Empty lines and comments (`#`) are skipped.

@@ -1,4 +1,7 @@
 //! Decides which certificates are accepted, and explains failed handshakes.
+//!
+//! A node is accepted if a trusted certificate authority has signed its certificate, and that certificate names this cluster. Nodes
+//! get the authorities from the cluster key (the file that they all share), and clients from their credentials file.
 use crate::{
     KeyError,
     certificate::{NodeIdentity, named_node},
@@ -32,7 +35,7 @@ pub(crate) struct NodeVerifier {
     is_of_client: bool,
 }
 
-/// Why a certificate is refused. The text continues one that begins with an address.
+/// Why a certificate is refused. The text is printed after the address of the other side, to which "it" refers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("its certificate is not that of a Corduroy node")]
@@ -71,9 +74,9 @@ impl From<Refusal> for Error {
     }
 }
 
-/// Begins the server name of a certain node.
+/// Prefix of the server name when a specific node is expected, as in `node-2`.
 const NODE: &str = "node-";
-/// Stands for any node, and is the id of nodes that have none yet.
+/// The node id that stands for any node. A node that has not got an id yet uses it, too.
 const ANY_NODE: &str = "0";
 
 /// The server name for connections to this node, or to any. It is not sent: it tells [`NodeVerifier`] what to expect,

@@ -1,4 +1,7 @@
-//! Commits the progress of a consumer to its cursor.
+//! Commits the progress of a consumer to its cursor, the offset that each partition stores under the consumer's name.
+//!
+//! Each commit carries the *fence* (a fencing token) that the consumer got when it took over the cursor. After another consumer has
+//! taken it over, the commit is refused.
 use super::PartitionStart;
 use crate::{
     Client, Error,

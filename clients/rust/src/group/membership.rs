@@ -1,4 +1,8 @@
-//! The tasks of a member: heartbeats, a reader for each partition, and commits.
+//! The tasks of a member of a consumer group: heartbeats, a reader for each partition, and commits.
+//!
+//! The response to a heartbeat lists the assigned partitions, each with a *fence* (a fencing token). The member writes the fence to the
+//! group's cursor (its stored offset) in that partition, so that commits of earlier owners are refused. A partition that is no longer
+//! listed is *revoked*. The member *releases* it by leaving it out of its heartbeats; then another member can get it.
 //!
 //! **Invariant**: a revoked partition is released only when the caller has finished its records, and their commit has ended.
 use super::{GroupBuilder, TopicPartition};
@@ -49,7 +53,7 @@ struct State {
     fenced: Vec<Assignment>,
     /// The records that the caller is processing.
     in_progress: Option<Batch>,
-    /// Until then, no partition moves without the consent of this member.
+    /// The earliest time at which the session can expire. Until then, a partition moves only after this member has released it.
     session_end: Option<Instant>,
     /// The error of the last heartbeat, until the caller has got it.
     failure: Option<Error>,
@@ -58,7 +62,7 @@ struct State {
 #[derive(Debug)]
 struct HeldPartition {
     assignment: Assignment,
-    /// The position after the processed records, unless it is committed.
+    /// The position after the processed records. `None`: there is nothing new to commit.
     uncommitted: Option<Position>,
     /// Dropping it ends the reader. `None`: the partition is revoked.
     reader: Option<JoinSet<()>>,

@@ -10,6 +10,9 @@
 //! A request is *in doubt* if an earlier attempt may have been appended, or may still be. It is sent again unchanged.
 //! If it expires before it is answered, its outcome is unknown. If a request is refused and not in doubt, it was not
 //! appended, and neither was any later one, because the partition accepts numbers only in order.
+//!
+//! A request is *numbered* with the producer's id, its epoch and a sequence number, as in Kafka's idempotent producer. After a request
+//! has failed, the queue starts a new epoch, which numbers the remaining requests from 0.
 use crate::{Ack, Error};
 use corduroy_proto::v1;
 use std::{collections::VecDeque, mem, sync::Arc};
@@ -202,8 +205,8 @@ impl PartitionQueue {
         Some(request.message.clone())
     }
 
-    /// Each request becomes a log entry, which costs as much as hundreds of small records. So a small one waits for an answer, or until
-    /// it has as many jobs as those in flight together.
+    /// Whether to build a request from the waiting jobs now. Each request becomes a log entry, which costs as much as hundreds of small
+    /// records. So a small request waits until it has as many jobs as all unanswered requests together.
     fn is_worth_a_request(&self) -> bool {
         let unanswered: usize = self.requests.iter().map(|request| request.jobs.len()).sum();
         self.waiting_bytes >= LARGE_REQUEST_BYTES || self.waiting.len() >= unanswered || !self.can_linger()
@@ -285,7 +288,8 @@ impl PartitionQueue {
                 return StreamAction::Continue;
             }
             Error::UnknownOutcome(_) => self.doubt_in_flight(),
-            // This request has a definite answer. The later ones were sent, and their answers are not awaited.
+            // This attempt appended nothing, so it adds no doubt to the first request. The later requests are in doubt: they were
+            // sent, and their responses will not be read.
             _ => {
                 let before = self.requests[0].in_doubt;
                 self.doubt_in_flight();
@@ -445,8 +449,8 @@ impl PartitionQueue {
         self.waiting_bytes = 0;
     }
 
-    /// Starts a new epoch, and numbers the remaining requests from 0. The caller has settled all requests in doubt,
-    /// except those that cannot have been appended because an earlier one was not.
+    /// Starts a new epoch, and numbers the remaining requests from 0. The caller must already have failed each request that may have
+    /// been appended. A remaining request may still be marked as in doubt, but only behind one that was certainly not appended.
     fn start_epoch(&mut self) {
         self.epoch = self.epoch.wrapping_add(1);
         self.next = 0;

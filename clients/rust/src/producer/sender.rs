@@ -1,4 +1,7 @@
 //! The sender task of a partition: it keeps a stream open to the leader, and follows leader changes.
+//!
+//! It receives *jobs* (the records of one `send` call) from the producer. The queue in `queue.rs` batches them into requests, and
+//! decides which requests to send again.
 use super::{
     ProducerBuilder,
     queue::{Job, PartitionQueue, StreamAction},

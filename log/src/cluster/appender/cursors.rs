@@ -1,10 +1,11 @@
-//! Cursor calls on any node.
+//! Reads and changes cursors (stored consumer offsets) from any node.
 //!
-//! An attempt that was given up may still arrive, after later calls. So a commit or a deletion is sent with a stamp, which the
-//! log remembers. That needs an entry. A change that may need none is first sent as a probe, which is as harmless as a read.
+//! An attempt that was given up may still arrive, after later calls. So a commit or a deletion is sent with a *stamp* (a producer
+//! id and epoch), by which the partition recognizes late attempts. Recording a stamp costs a log entry. So a change that may have
+//! no effect is first sent as a *probe*: without a stamp, only to ask the leader whether it would change anything.
 //!
-//! The caller may give up, too, and go on at another node. So a change names the offsets that it may replace: from the offset
-//! that the cursor had when the call began, up to the offset that the change commits.
+//! The caller may also give up, and make a newer change through another node. So a change applies only while the cursor is in a
+//! range: from the offset that the cursor had when the call began, up to the offset that the change commits.
 //!
 //! **Invariant**: a call takes effect at most once, and never after it has returned a success.
 //! **Invariant**: a call whose first answer takes more than [`LOOKUP_TIME`] neither moves a cursor back nor deletes it.
@@ -73,8 +74,9 @@ impl Appender {
         let mut seen = start.offset;
         let is_recent = || start.at.elapsed() <= LOOKUP_TIME;
 
-        // Without a stamp, the call is a read or a probe. A step back always begins with one, to see that the leader answers in time: a
-        // later commit of the present offset would leave no trace.
+        // Without a stamp, the call is a read or a probe. A change that moves the cursor back or deletes it always begins with a
+        // probe, to check that the leader answers in time. The range of offsets alone is not enough: if a newer call commits the
+        // present offset again, the cursor does not show it.
         let goes_back = |offset| own < offset || matches!(call.action, Some(Action::Delete(_)));
         if goes_back(seen) || !here.zip(change).is_some_and(|(here, change)| here.expects_effect(&change)) {
             match self.call_cursors_at_leader(partition, replicas, limit, call).await {
@@ -196,7 +198,7 @@ impl Partition {
         }
     }
 
-    /// Makes a call for another node.
+    /// Executes a cursor call that another node has forwarded.
     pub(crate) async fn answer_cursor_call(&self, call: pb::CursorCall) -> pb::CursorAnswer {
         let outcome = match self.call_cursors(&call).await {
             Ok(Answer::NotApplied(offset)) => Outcome::NotApplied(offset),

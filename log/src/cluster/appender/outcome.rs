@@ -1,4 +1,5 @@
-//! The outcome of a forwarded append on the wire. The caller gets the error that it would have got at the leader.
+//! Encodes and decodes the result of an append that one node has forwarded to the leader. The caller gets the error that it would
+//! have got at the leader.
 use crate::{
     batch::Conditions,
     error::{FreeSpace, LogError, Scope},
@@ -11,7 +12,7 @@ use corduroy_proto::{
 };
 use std::time::Duration;
 
-/// An append that was sent to another node. Its outcome leaves out what the sender knows.
+/// An append that was sent to another node. The response omits these fields, so the sender keeps them to rebuild the result.
 pub(super) struct ForwardedAppend<'a> {
     /// The node that was asked.
     pub(super) node: NodeId,
@@ -60,7 +61,7 @@ pub(super) fn encode(result: Result<Ack, LogError>) -> Outcome {
         LogError::KeyMismatch { actual, .. } => Outcome::KeyMismatch(KeyExpectation { last_offset: actual }),
         LogError::OutOfSequence { expected, .. } => Outcome::OutOfSequence(expected),
         LogError::ProducerFenced { current, .. } => Outcome::ProducerFenced(current),
-        // These are no errors of an append at a partition.
+        // An append at a partition never returns these errors.
         LogError::TooMany { .. }
         | LogError::CursorFenced { .. }
         | LogError::UnknownTopic(_)

@@ -1,4 +1,6 @@
-//! The topics of the map, and where the replicas of their partitions are and should be.
+//! The topics of the cluster map (the replicated metadata), and where the replicas of their partitions are and should be.
+//!
+//! If a partition has lost its majority for good, an operator can *force* it: one node then continues as its only member.
 use crate::{
     id::{NodeId, Offset, Term},
     partition::FoldOptions,
@@ -7,7 +9,7 @@ use bytes::Bytes;
 use corduroy_proto::{Retention, v1 as pb};
 use std::collections::BTreeSet;
 
-/// More terms than a partition will ever have by elections.
+/// The n-th force of a partition uses n times this number as its term. Elections never use up so many terms.
 const TERMS_PER_FORCE: Term = 1_000_000_000;
 
 /// A topic of the map.
@@ -45,12 +47,12 @@ impl TopicPlan {
         }
     }
 
-    /// Options for the fold of its partitions.
+    /// The settings that its partitions need to apply batches (`partition::fold`).
     pub(crate) fn options(&self) -> FoldOptions {
         FoldOptions { key_index: self.key_index, partitions: self.partitions.len() as u32 }
     }
 
-    /// The topic with its name, as in a snapshot.
+    /// Restores a topic from its form in a checkpoint, and returns it with its name.
     pub(super) fn restore(state: pb::TopicState) -> Option<(String, Self)> {
         let created = state.created?;
         let name = created.name.clone();
@@ -90,8 +92,8 @@ pub(crate) struct PartitionPlan {
     pub target: Option<Vec<NodeId>>,
     /// Offset of the event that set the last target. 0: there was none.
     pub version: Offset,
-    /// Every node that may have a replica: `replicas`, and all targets since these were reached. Such a node runs the
-    /// partition.
+    /// Every node that may have a replica: those in `replicas`, and those of every target that was set since `replicas` last
+    /// changed. Such a node runs the partition.
     pub hosts: BTreeSet<NodeId>,
     /// For each permanent loss of the majority, the node that went on alone.
     pub forced: Vec<NodeId>,
@@ -109,8 +111,8 @@ impl PartitionPlan {
         self.target.as_deref().unwrap_or(&self.replicas)
     }
 
-    /// The term in which a node has to go on alone, if the last force named this node. The term is above all earlier
-    /// terms, so it fences the lost replicas, and the last term of a log shows whether the force was carried out.
+    /// The term in which `node` has to continue alone, if the last force named it. The term is above all earlier terms, so messages
+    /// of the lost replicas are rejected. A log whose last entry has at least this term has carried out the force.
     pub(crate) fn forced_term(&self, node: NodeId) -> Option<Term> {
         (self.forced.last() == Some(&node)).then_some(self.forced.len() as Term * TERMS_PER_FORCE)
     }

@@ -1,4 +1,6 @@
-//! Computes the map from the entries of `_cluster/0` outside of a running node, for tools.
+//! Computes the cluster map (the replicated metadata) from the entries of `_cluster/0` outside of a running node, for tools.
+//!
+//! As on a node, each batch first passes the `Fold`, which accepts or rejects it and assigns its offsets.
 use super::{Map, cluster_events};
 use crate::{
     batch::Batch,
@@ -10,12 +12,12 @@ use crate::{
 };
 use corduroy_proto::v1 as pb;
 
-/// The map after some entries. Errors say which one this build cannot read.
+/// The map after some entries. Its methods fail if this build cannot read an entry or a checkpoint.
 #[derive(Debug, Default)]
 pub(crate) struct MapReplay {
     fold: Fold,
     pub map: Map,
-    /// The highest id in a membership. The map lacks first nodes that have never registered.
+    /// The highest node id in any Raft membership so far. It covers founding nodes that never registered, which the map lacks.
     last_member: NodeId,
 }
 

@@ -1,4 +1,5 @@
-//! The map in the checkpoints of `_cluster/0`. It must restore everything that later events depend on.
+//! Converts the cluster map (the replicated metadata) to and from the message that stores it in the checkpoints of `_cluster/0`.
+//! The message must contain everything that applying later events depends on.
 use super::{Departure, Map, TopicPlan};
 use crate::deployment::Deployment;
 use corduroy_proto::{Timestamp, v1 as pb};

@@ -1,4 +1,5 @@
-//! The versions of the nodes: of the log's protocol, and of each service.
+//! The versions in the cluster map, which make rolling upgrades safe: the protocol version of the log, and the *deployment* of each
+//! service, which lists the builds (executables) that run it.
 //!
 //! ```text
 //!   each node registers what its build can read ──▶ the leader of `_cluster/0` raises the cluster's protocol to the
@@ -32,7 +33,8 @@ impl Map {
         nodes.into_iter().map(of).min().unwrap_or(0).max(FIRST_PROTOCOL)
     }
 
-    /// A node with an older build may have registered since the proposal, so the version is limited to what all nodes know now.
+    /// Applies `ProtocolRaised`. A node with an older build may have registered since the proposal, so the version is limited to
+    /// what all nodes know now.
     pub(super) fn raise_protocol(&mut self, protocol: u32) {
         let known = self.common_protocol(self.nodes.keys().copied().filter(|node| self.is_active(*node)));
         self.raised_protocol = self.raised_protocol.max(protocol.min(known));

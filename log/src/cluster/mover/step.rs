@@ -8,8 +8,9 @@
 //! stopped, and the plan may change at any time.
 //!
 //! **Invariant**: a replica votes only after it has copied the log. Until then the others need no answer from it.
-//! **Invariant**: from two voter sets the group goes on to the newer one, also if the plan has changed meanwhile. The
-//! new plan is then reached from there. If groups could turn back, a plan that changes often would keep them half way.
+//! **Invariant**: from a joint configuration (two voter sets) the group always continues to the newer set, even if the plan has
+//! changed meanwhile. The new plan is then reached from there. If groups could turn back, a plan that changes often would keep them
+//! half way.
 use crate::{
     cluster::leader_choice::is_caught_up,
     id::{NodeId, Offset},
@@ -24,7 +25,8 @@ pub(super) struct GroupPlan {
     pub voters: Vec<NodeId>,
     /// Members without a vote.
     pub learners: Vec<NodeId>,
-    /// Version of the target in the cluster map. `None`: the map expects no report.
+    /// Identifies this plan in the cluster map (the replicated metadata), to which the leader reports when it is reached. `None`:
+    /// the map expects no report.
     pub version: Option<Offset>,
 }
 
@@ -128,7 +130,7 @@ fn no_leader() -> Step {
 }
 
 impl GroupView {
-    /// Nodes that neither vote nor are planned leave the group with this step.
+    /// The step that sets these voters. Planned nodes without a vote become learners, and all other nodes leave the group.
     fn append(&self, voters: Vec<BTreeSet<NodeId>>) -> Step {
         let planned = self.plan.voters.iter().chain(&self.plan.learners);
         let nodes = voters.iter().flatten().chain(planned).copied().collect();

@@ -1,17 +1,19 @@
-//! The next moves of replicas, as a pure function. In this order:
+//! Computes the next moves of replicas, as a pure function of the cluster map (the replicated metadata) and the state of the nodes.
+//! A *plan* is the new list of replicas for one partition. Replicas move, in this order of priority:
 //!
-//! 1. away from nodes that leave, have been replaced, or have lost the service of the topic,
+//! 1. away from nodes that leave, have been replaced, or no longer run the service of the topic,
 //! 2. to as many replicas as the topic should have,
 //! 3. to different zones,
 //! 4. to nodes that have joined, until they have their share.
 //!
-//! A dead node alone moves nothing: it may come back, and copying everything would slow down the others.
+//! No replica moves just because its node is down: the node may come back, and copying everything would slow down the others.
 //!
 //! **Invariant**: a plan adds at most one replica to those that a partition has, and removes at most one.
 //!
-//! The plans come to an end. Steps 1 and 2 make the number of wrong replicas smaller, and step 3 the number of replicas
+//! Planning terminates. Steps 1 and 2 make the number of wrong replicas smaller, and step 3 the number of replicas
 //! that share a zone. No step undoes an earlier one.
-//! Step 4 moves a replica only to a node that has at least two less, which makes the sum of the squares smaller.
+//! Step 4 moves a replica only to a node that has at least two fewer than the old one, which lowers the sum of the squared replica
+//! counts.
 use crate::{
     cluster::{Departure, Map, PartitionPlan, TopicPlan},
     id::NodeId,
@@ -225,7 +227,8 @@ impl<'a> Layout<'a> {
             return if self.has_majority(replicas) { self.step(topic, replicas) } else { None };
         };
 
-        // One move at a time, unless this one leads to a departing node, or is stuck while another replica departs.
+        // The partition is moving already. Its target is replaced only if the new replica is on a node that must give it up, or if
+        // that node is disconnected while another replica has to move away.
         let is_lost = |node: &NodeId| self.map.must_vacate(topic, *node) || !self.nodes.connected.contains(node);
         let is_obsolete = target.iter().filter(|node| !replicas.contains(node)).any(is_lost);
         if !is_obsolete || !has_vacating(self.map, topic, target) {
@@ -242,7 +245,7 @@ impl<'a> Layout<'a> {
         2 * replicas.iter().filter(|node| self.nodes.connected.contains(node)).count() > replicas.len()
     }
 
-    /// The replicas with one less, with another one, or with one more.
+    /// The list of replicas after one change: one is removed, exchanged or added. `None`: no change is needed or possible.
     fn step(&self, topic: &TopicPlan, replicas: &[NodeId]) -> Option<Vec<NodeId>> {
         let wanted = self.map.wanted_replicas(topic, replicas);
         if replicas.len() > wanted.max(1) {
@@ -275,8 +278,8 @@ impl<'a> Layout<'a> {
         Some(self.choose_leader(topic, exchange(replicas, from, to)))
     }
 
-    /// The replicas without a departing node. The node that has its address now takes over its place and thus its
-    /// leaderships. Without such a node, the load is spread over the others.
+    /// The replicas with another node in place of `departing`. If a new node has taken its address, that node gets its position in
+    /// the list, and thus its leaderships. Otherwise the least loaded node is chosen.
     fn replace(&self, topic: &TopicPlan, replicas: &[NodeId], departing: NodeId) -> Option<Vec<NodeId>> {
         let may_host = |node: &NodeId| self.map.may_host(topic, *node) && !replicas.contains(node);
         let keeps_zones = |node: &NodeId| zone_change(self.map, replicas, departing, *node).is_le();
@@ -307,8 +310,8 @@ impl<'a> Layout<'a> {
         possible.min_by_key(|node| (self.map.zone_peers(*node, replicas), self.load(*node).replicas))
     }
 
-    /// The replica to remove if there are too many. First a lost replica, or the others might be no majority any more; then
-    /// a replica that has to move; then one that shares a zone; then the one on the node with the most replicas.
+    /// The replica to remove if there are too many. First one on a disconnected node, because removing another could cost the
+    /// majority; then a replica that has to move; then one that shares a zone; then the one on the node with the most replicas.
     fn least_useful(&self, topic: &TopicPlan, replicas: &[NodeId]) -> Option<NodeId> {
         let rank = |node: &NodeId| {
             let must_move = self.map.must_vacate(topic, *node);
@@ -350,7 +353,7 @@ impl<'a> Layout<'a> {
         })
     }
 
-    /// Whether a node has at least two replicas less than if all were spread evenly.
+    /// Whether a node has at least two replicas fewer than if all were spread evenly.
     fn lacks_replicas(&self, node: NodeId) -> bool {
         /// Shares are calculated in thousandths of a replica.
         const UNIT: usize = 1000;

@@ -1,5 +1,8 @@
 //! Appends: checks, joining into batches, the pipeline to Raft, and the answers.
 //!
+//! A *stamp* is the producer id, epoch and sequence number of an append, by which a retry is recognized. A *low* disk has so little free
+//! space that it refuses the appends of clients; its *headroom* is the space that it still grants to writes that lead to deletions.
+//!
 //! ```text
 //!   submit ─▶ queue ─┐                                         ┌─▶ outcomes, in order ─▶ answers
 //!                    ├─▶ proposer: joins queued jobs ──────────┤        settle
@@ -60,7 +63,8 @@ pub enum Expect {
     /// The partition ends at this offset, so the first record gets this offset.
     End(Offset),
     /// The last record with the key of these records has this offset; `None`: there is none. All records must have the same key, and the
-    /// topic a key index. A key whose records a retention has deleted has none, so it is unique only for that long.
+    /// topic a key index. Once retention has deleted the records of a key, the key has no last record again. So `None` keeps a key unique
+    /// only within the retention.
     LastOfKey(Option<Offset>),
 }
 
@@ -218,8 +222,8 @@ impl Partition {
         Ok(answer.inspect_err(|_| failures.increment(1))?.inspect_err(move |_| failures.increment(1)))
     }
 
-    /// As [`Partition::append_if`], for the records with which consumers coordinate. A low disk takes them, so that consumers can drain
-    /// a topic before its retention is shortened.
+    /// As [`Partition::append_if`], for the records with which consumers coordinate. They are accepted even if the disk is low on space,
+    /// so that consumers can drain a topic before its retention is shortened.
     #[doc(hidden)]
     pub async fn append_bookkeeping(&self, expected: Offset, records: &[NewRecord]) -> Result<Ack, LogError> {
         self.core.check_accepts_bookkeeping()?;
@@ -293,7 +297,8 @@ impl Core {
         }
     }
 
-    /// Marks the time of a batch as unconfirmed if the real time may be later than the log time after the batch. Call it before proposing.
+    /// Marks the time of a batch as unconfirmed, unless a majority of the clocks shows that log time is not behind the real time.
+    /// Retention does not count the age of records from an unconfirmed time. Call it before proposing.
     pub(super) fn mark_unconfirmed_time(&self, batch: Batch) -> Batch {
         let is_confirmed = self.host.vitals.time().confirms(batch.time().max(self.applied.time()));
         batch.with_time_confirmed(is_confirmed)

@@ -1,4 +1,7 @@
 //! The task that joins queued appends into batches and proposes them to Raft.
+//!
+//! It proposes changes of cursors (the offsets of consumers) in the same way. A request that is certain to be rejected, or to have no
+//! effect, is answered without a Raft entry. A *stamp* is the producer id, epoch and sequence number by which a retry is recognized.
 use super::{
     AppendJob, MAX_IN_FLIGHT, QueueReceivers,
     sequencer::{SequenceCheck, Sequencer},
@@ -197,7 +200,7 @@ impl Proposer {
         let mut answers = Vec::new();
         let mut to_propose = Vec::new();
         for job in jobs {
-            // A stamp must be in the log, to stop the other attempts of its call.
+            // A change with a stamp needs an entry even without an effect: its stamp in the log keeps delayed retries from being applied.
             let may_skip = job.change.stamp().is_none() && sequencer.is_cursor_settled(job.change.name());
             match core.applied.verdict_without_effect(&job.change).filter(|_| may_skip) {
                 Some(verdict) => answers.push((job, verdict)),

@@ -1,7 +1,8 @@
 //! Tracks the appends of producers and the cursor changes that are in flight at this leader. Pure.
 //!
-//! The fold rejects repeated appends, but only after they were written to the log. This module recognizes them before they are proposed,
-//! and lets a producer have many appends in flight.
+//! Every replica rejects a repeated append when it applies it (in `fold`), but by then the append is in the log. This module recognizes
+//! them before they are proposed, and lets a producer have many appends in flight. An append is *settled* once the leader has stopped
+//! waiting for its outcome.
 //!
 //! **Invariant**: an append is proposed only if it is the next one of its producer after everything applied and in flight. If one fails,
 //! all later ones of the producer will be rejected, so new ones are refused until those in flight are settled.

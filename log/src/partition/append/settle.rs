@@ -1,4 +1,7 @@
 //! The task that receives the outcomes of batches, in order, and answers the callers.
+//!
+//! The *verdict* of a committed batch says whether the replicas accepted or rejected it when they applied it. A *duplicate* is a retry of
+//! an append, recognized by its *stamp* (producer id, epoch, sequence number); it gets the answer of the first attempt.
 use super::{AppendJob, sequencer::Sequencer};
 use crate::{
     batch::{Conditions, EncodedRecords, seal},

@@ -1,4 +1,8 @@
-//! The base of a log: how a checkpoint becomes it, and how it is sent to other replicas and received from them.
+//! The base of a log, which is the checkpoint after which the purged log begins: how a checkpoint becomes the base, how the base is sent
+//! and received as a Raft snapshot, and how it is read while the node is stopped.
+//!
+//! A base may name two more files: a *table* with the large part of a service's state, and an *archive* with earlier entries that are
+//! still needed. A *replay* applies the log to an empty state, to compute a base at an entry that has no checkpoint.
 use super::{
     Archive, ArchiveDamage, Base, CheckpointSummary, Checkpoints, DamagedBlock, LogStart, Owner, ReceivedSnapshot,
     RestoreError, Table,
@@ -26,7 +30,7 @@ use std::{collections::BTreeSet, io, ops::Range, path::Path, sync::Arc};
 const CHUNK_BYTES: u64 = 512 << 10;
 /// Bytes of entries that a replay reads at once.
 const READ_BYTES: u64 = 1 << 20;
-/// A replay ends after this many bytes, because other checkpoints wait for it, and its changes are in memory.
+/// A replay ends after this many bytes, because it blocks the writing of other checkpoints, and holds its changes in memory.
 const REPLAY_BYTES: u64 = 256 << 20;
 
 /// Size of the whole snapshot that a chunk belongs to.
@@ -70,7 +74,7 @@ impl BaseImage {
         self.state.len() as u64 + self.files.iter().flatten().map(Table::bytes).sum::<u64>()
     }
 
-    /// The chunk at a position, without a vote. After the end it has no data. May block on a disk.
+    /// The chunk at a byte position. The sender has to fill in its Raft vote. After the end it has no data. May block on a disk.
     pub(crate) fn chunk(&self, offset: u64) -> io::Result<pb::SnapshotChunk> {
         let state_bytes = self.state.len() as u64;
         let [table_bytes, archive_bytes] = self.files.each_ref().map(|file| file.as_ref().map_or(0, Table::bytes));
@@ -299,8 +303,8 @@ impl Checkpoints {
 
     /// Makes a received snapshot the base and the state of a replica.
     ///
-    /// After a crash before the log's frame is durable, the old log is still there, and the checkpoint is skipped because it is ahead of
-    /// that log. After a later crash, both the new log and the checkpoint are there.
+    /// One WAL frame makes the change take effect. After a crash before that frame is durable, the old log is still there, and the
+    /// checkpoint is skipped because it is ahead of that log. After a later crash, both the new log and the checkpoint are there.
     pub(crate) async fn install(
         &self,
         log: &PartitionLog,

@@ -12,7 +12,8 @@ pub(crate) const CHUNK: usize = 512 << 10;
 /// matches.
 pub(crate) const MAX_BODY: u64 = 1 << 30;
 
-/// Identifies the data directory to which a checkpoint belongs.
+/// Identifies the data directory to which a checkpoint belongs. The `incarnation` is random, and differs for each new data directory of
+/// the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub cluster: ClusterId,

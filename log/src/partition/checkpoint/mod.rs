@@ -1,5 +1,8 @@
 //! Checkpoints: the state of a partition after some entry, in a file, so that a restart applies only the entries after it.
 //!
+//! An *image* is a copy of that state in memory. A *machine* is the state machine of a service or of the cluster map. The *log hash* is a
+//! running hash over all entries, which shows whether a checkpoint belongs to this log.
+//!
 //! ```text
 //!   schedule ── due? ─▶ AppliedState::image ────▶ wait until the WAL has synced ─▶ writer ─▶ store ─▶ DIR/checkpoints/*.ckpt
 //!    new segment,         copies the state,       all entries of the image         one file   temporary file, sync,

@@ -1,4 +1,4 @@
-//! The file names of checkpoints, their tables and their archives. Pure.
+//! The file names of checkpoints, their tables (large service state) and their archives (entries kept from a purged log). Pure.
 use crate::id::PartitionId;
 use std::{
     fmt,

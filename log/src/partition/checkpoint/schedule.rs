@@ -32,7 +32,7 @@ const IDLE_FACTOR: u32 = 9;
 /// Time for checkpoints on a clean stop. For partitions that get none, the next start has to apply more entries.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
 
-/// Limits on the entries that a restart has to apply.
+/// Limits on the entries that a restart has to apply. The values are `Limits::checkpoint_bytes` and `Timing::checkpoint_interval`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Policy {
     /// Size of the partition's batches since its last checkpoint.

@@ -1,4 +1,8 @@
 //! The `checkpoints` folder: writes, reads and removes checkpoints, their tables and their archives.
+//!
+//! A *table* holds the large part of the state of a partition's state machine (the *machine*). The *base* is the checkpoint after which a
+//! purged log begins, and its *archive* holds the earlier entries that are still needed. Each file is named by the Raft index of the last
+//! entry that it covers.
 use super::{
     archive::{Archive, ArchiveDamage, ArchivedEntry, DamagedBlock, LogStart},
     file::{self, FileError, Owner},
@@ -45,7 +49,7 @@ pub(crate) enum ReadError {
 }
 
 impl ReadError {
-    /// The kind of halt, if the checkpoint is intact, but of another node or build.
+    /// How the node must halt if the checkpoint is intact but belongs to another node or build. `None` for all other errors.
     pub(super) fn halt(&self) -> Option<fn(String) -> Halt> {
         match self {
             ReadError::File(FileError::Foreign(_)) => Some(Halt::WrongIdentity),
@@ -528,7 +532,8 @@ impl Store {
         self.rewrite(partition, &pb::PartitionSnapshot { archive: Some(start.encode(&file)), ..snapshot.clone() })
     }
 
-    /// Reads all of a new archive. If it does not verify, no checkpoint will name it, so it is removed with the next one.
+    /// Reads all of a new archive. If it does not verify, no checkpoint will name it, so it is removed when the next checkpoint is
+    /// written.
     fn read_archive_back(&self, partition: PartitionId, index: u64) -> Result<Archive, WriteError> {
         self.files().entry(partition).or_default().archives.insert(index);
         let verified = self.archive(partition, index).and_then(|archive| table::verify(&archive.0).map(|()| archive));

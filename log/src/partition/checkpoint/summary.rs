@@ -1,4 +1,7 @@
-//! What retention needs to know of a checkpoint, and which checkpoints are kept for it. Pure.
+//! The position and size of a checkpoint, and the choice of the checkpoints to keep, so that retention can purge the log up to one. Pure.
+//!
+//! The *base* is the checkpoint after which a purged log begins; its *archive* holds the earlier entries that are still needed. A *table*
+//! is a file with the large part of a checkpoint's state.
 use super::LogStart;
 use crate::{
     id::{LogId, Offset},
@@ -22,7 +25,8 @@ pub(crate) struct CheckpointSummary {
     pub end: Offset,
     /// Size of the log up to `last`, including purged entries.
     pub log_bytes: u64,
-    /// The parts of that size that the fold counts: accepted records, bookkeeping, and command batches without records.
+    /// Three parts of that size: accepted records; bookkeeping (cursor commits, rejected batches, entries without a batch); and command
+    /// batches without records.
     pub record_bytes: u64,
     pub bookkeeping_bytes: u64,
     pub eventless_bytes: u64,

@@ -1,5 +1,8 @@
 //! The task that writes and removes all checkpoints of a node. It has its own thread, where it may block, and handles one file at a time,
 //! so that checkpoints of many partitions do not slow down the WAL.
+//!
+//! A checkpoint is written from an *image*: a copy of a partition's state at one entry. The large part of the state of its state machine
+//! (the *machine*) goes into a separate file of sorted rows, a *table*.
 use super::{
     store::{Store, WriteError},
     table::Table,

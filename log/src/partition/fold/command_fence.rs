@@ -1,5 +1,8 @@
 //! Fencing of command batches: which batch is next, and the next offset of each source.
 //!
+//! A *command batch* is what the leader of a service decided together, in one Raft entry. A *source* is another partition whose records
+//! the service reads.
+//!
 //! A leader decides ahead of the applied state, and may be deposed without knowing it. This check makes that harmless: a command batch
 //! states its term, and its number among the command batches of that term. Every replica rejects it in an entry of another term, or if a
 //! batch before it is missing. A batch is also rejected if it did not read a source from exactly the next offset on.

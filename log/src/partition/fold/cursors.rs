@@ -1,4 +1,8 @@
-//! The named cursors of a partition, as part of the fold.
+//! The named cursors of a partition (the offsets of its consumers), as every replica computes them from the log.
+//!
+//! The *fence* of a cursor is a fencing token: an acquisition raises it, and a commit with a lower one is refused. A change may have a
+//! *stamp*, which identifies the *call* that sent it, so that retries of that call take effect once. Two operations of retention are
+//! encoded as cursor changes, too: `Trim` raises the start of the partition, and `Unconfirm` marks log times as unreliable.
 use super::shards::ShardedMap;
 use crate::{batch::CursorChange, id::Offset, partition::LimitUsage};
 use corduroy_proto::{Cursor, Timestamp, v1 as pb};
@@ -7,7 +11,8 @@ use corduroy_proto::{Cursor, Timestamp, v1 as pb};
 const MAX_CURSORS: usize = 100_000;
 /// Bytes of metadata of all cursors of a partition, at most. Also part of the format.
 const MAX_METADATA_BYTES: usize = 16 << 20;
-/// The highest fence that an acquisition gives. The session of its call needs room for two more numbers.
+/// The highest fence that an acquisition gives. A producer session stores `fence + 1` as an offset and adds 1 to it, which must not
+/// overflow.
 const MAX_FENCE: u64 = u64::MAX - 2;
 
 /// The result of a cursor change.
@@ -30,7 +35,8 @@ pub(crate) enum CursorVerdict {
 }
 
 impl CursorVerdict {
-    /// The number that a session stores for a change instead of an offset: 0 for a refusal, and otherwise one more than the fence.
+    /// The verdict as a number: 0 for a refusal, otherwise the fence plus one. The producer session of a stamped change stores it in place
+    /// of an offset, to answer retries.
     pub(super) fn outcome(&self) -> u64 {
         match self {
             CursorVerdict::Changed(cursor) => cursor.fence.min(MAX_FENCE) + 1,

@@ -1,6 +1,7 @@
 //! The key index: the offset of the last record with each key.
 //!
-//! A trim forgets keys at once, so all replicas give the same verdicts. Each replica frees the memory of these keys later, in short steps.
+//! When retention deletes records (a *trim*), their keys count as absent from that entry on, so all replicas accept and reject the same
+//! batches. Each replica frees the memory of these keys later, in short steps (a *sweep*).
 use super::{
     Rejection, SnapshotError,
     shards::{SHARDS, ShardedMap},

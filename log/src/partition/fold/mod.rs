@@ -1,4 +1,8 @@
-//! The fold over a partition's log. It accepts or rejects each batch, and gives offsets to the records of accepted ones.
+//! The *fold*: the state that every replica computes by applying a partition's log, entry by entry. It accepts or rejects each batch (the
+//! *verdict*), and gives offsets to the records of accepted ones.
+//!
+//! The state of a service is not in the fold, but in a separate state machine (the *machine*). A *stamp* is the producer id, epoch and
+//! sequence number by which a retry is recognized.
 //!
 //! ```text
 //!   batch ──▶ check its conditions ──▶ rejected: nothing changes, no offset is used
@@ -119,7 +123,8 @@ pub(crate) struct Fold {
     pub bytes: u64,
     /// Total size in bytes of all accepted records. Nothing else counts towards a retention by size.
     pub record_bytes: u64,
-    /// Total size in bytes of the entries that no reader and no machine sees, with their headers: commits, refusals and elections.
+    /// Total size in bytes of the entries that no reader and no machine sees, with their headers: cursor changes, rejected batches and
+    /// entries without a batch.
     bookkeeping_bytes: u64,
     /// Total size in bytes of the accepted command batches without records, with their headers.
     eventless_bytes: u64,
@@ -250,7 +255,7 @@ impl Fold {
         Verdict::Cursors(verdicts)
     }
 
-    /// Applies a cursor change, unless its stamp shows that an earlier attempt was applied, or that its call is over.
+    /// Applies a cursor change, unless its stamp shows that an earlier attempt was applied, or that its sender has begun a later call.
     fn change_cursor_once(&mut self, change: CursorChange) -> CursorVerdict {
         let Some(stamp) = change.stamp().map(ProducerStamp::from) else { return self.change_cursor(change) };
         match self.producers.check(&stamp, 1, self.age) {

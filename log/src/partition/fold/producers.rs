@@ -1,5 +1,8 @@
 //! Producer sessions: what each producer has appended, to recognize repeated appends.
 //!
+//! A *stamp* is the producer id, epoch and sequence number of an append. The *owner* of a producer is the principal that uses it. A
+//! producer is *silent* if it has not appended for a minute.
+//!
 //! **Invariant**: for each producer and epoch, the partition has the records from `first` to `next` in this order, each once. These
 //! numbers do not wrap, even if those of the producer do.
 //! **Invariant**: the producers of one owner take at most a quarter of the table, and only silent producers are forgotten early.
@@ -29,8 +32,8 @@ const STEP_MICROS: u64 = 60 * 1_000_000;
 /// How long a producer is remembered after its last append, and repeated appends are recognized. Part of the format: all replicas must
 /// forget the same producers.
 const SESSION_MICROS: u64 = 24 * 3600 * 1_000_000;
-/// If there are too many producers, those idle for this long are forgotten earlier. This is one step of the age, because a refusal
-/// writes no batch: a longer time might never pass.
+/// If there are too many producers, those idle for this long are forgotten earlier. It must not exceed one step of the age: refused
+/// producers write no batch, and without a batch the age advances by one step at most.
 const SILENT_MICROS: u64 = STEP_MICROS;
 /// Producers of one [`Owner`] in a partition, at most.
 pub(crate) const MAX_SESSIONS: usize = 16 << 10;
@@ -138,7 +141,7 @@ impl Producers {
 
         match session {
             _ if sequence == next => Ok(()),
-            // Records before the first one were never appended. A producer takes a duplicate for a success.
+            // Records before `first` were never appended. They must not count as duplicates, which a producer treats as a success.
             Some(session) if session.first <= sequence && end <= next => {
                 Err(Rejection::Duplicate { first: session.offset(sequence, records) })
             }

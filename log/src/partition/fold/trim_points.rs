@@ -1,21 +1,24 @@
 //! The places at which a retention can cut a log, each with the time and the size of the log there.
 //!
-//! The fold does not know the retention, which may be set at any time. So the points are dense near the end of the log,
-//! and the further apart the older they are. Their number grows with the logarithm of the log's age and size.
+//! Every replica computes these *trim points* while it applies the log, without knowing the retention, which may be set at any time. So
+//! the points must suit any retention: they are dense near the end of the log, and further apart the older they are. Their number grows
+//! with the logarithm of the log's age and size.
 //!
-//! A batch whose time is unconfirmed may be younger than it says. Its point has no time until a confirmed batch follows, and then
-//! gets the time of that batch. So a clock that is behind never makes records old (R55).
+//! The time of a batch is *confirmed* if a majority of the clocks showed that it was not behind the real time. An unconfirmed batch may be
+//! younger than its time says. Its point has no time until a confirmed batch follows, and then gets the time of that batch. So a clock
+//! that is behind never makes records old (R55).
 //!
-//! **Invariant**: two neighbours have one batch between them, or are close compared to the log after them.
+//! **Invariant**: two neighbouring points are one batch apart, or their distance in time and bytes is small compared to the log after
+//! them.
 use super::SnapshotError;
 use crate::id::Offset;
 use corduroy_proto::{Timestamp, v1 as pb};
 
-/// A retention by time deletes a record late by at most one part in this many, or by [`MIN_TIME_STEP`].
+/// A retention by time deletes a record late by at most the retention divided by this number, or by [`MIN_TIME_STEP`].
 const TIME_STEPS: u64 = 24;
 /// The shortest time step between trim points, in microseconds.
 const MIN_TIME_STEP: u64 = 1_000_000;
-/// A retention by size keeps too much by at most one part in this many, or by one batch.
+/// A retention by size is exceeded by at most its size divided by this number, or by one batch.
 pub(crate) const SIZE_STEPS: u64 = 8;
 /// Entries between two searches for points that are not needed.
 const THIN_EVERY: u64 = 32;
@@ -30,7 +33,8 @@ pub(crate) struct TrimPoint {
     pub index: u64,
     /// The applied offset.
     pub end: Offset,
-    /// No record below `end` was appended later, or has a later log time. May be [`UNCONFIRMED`].
+    /// An upper bound for the records below `end`: of their log times, and of the real times at which they were appended. May be
+    /// [`UNCONFIRMED`].
     pub time: Timestamp,
     /// Size of the log, including purged entries.
     pub log_bytes: u64,

@@ -1,4 +1,8 @@
 //! Updating a view: new entries of each partition are processed in small steps.
+//!
+//! The *keeper* is the task that owns the view's store. With each change it stores the view's *position*: how far it has processed the
+//! partition. It publishes its progress on the *board*, which has a *slot* per partition, for status requests and reads. A *view of
+//! states* indexes the state of services instead of the log.
 use super::{FollowedPartition, Keeper, Next, POLL_INTERVAL, Phase, READ_POLL_INTERVAL, Stage};
 use crate::{
     id::PartitionId,
@@ -244,7 +248,7 @@ impl Keeper {
         }
     }
 
-    /// Applies changes together with the positions that they reach (R42).
+    /// Writes changes and the positions that they reach in one atomic batch, so that they always match (R42).
     pub(super) fn apply(
         &mut self,
         pending: PendingChanges,
@@ -300,7 +304,7 @@ impl Keeper {
         let mut pending = PendingChanges::default();
         changes.add_to(&mut pending);
         if !pending.is_empty() {
-            // Without its hash the position matches no log, in case the partition returns before the rest is deleted.
+            // The zero hash matches no log. So the half-deleted data is not used if the partition returns before the rest is deleted.
             let progress = Progress { sum, hash: [0; 16], ..position.into() };
             self.apply(pending, &[(partition, progress)])?;
             self.followed.entry(partition).and_modify(|followed| followed.stage = Stage::Unknown);

@@ -1,4 +1,4 @@
-//! The task that owns a view's store: it opens, verifies, updates, reads and replaces it.
+//! The *keeper*: the task that owns a view's store. It opens, verifies, updates, reads and replaces the store.
 //!
 //! ```text
 //!              ┌──────────────── anything wrong with the store ────────────────┐
@@ -7,7 +7,8 @@
 //!    └──────────────────────── a store exists ────────────────────────▲
 //! ```
 //!
-//! The task works in small steps and handles requests between them.
+//! The task works in small steps and handles requests between them. It publishes its status on a `Board`, which other tasks read. The
+//! *generation* of a store is the number in its name (7 above).
 mod follow;
 mod stores;
 mod sweep;

@@ -1,4 +1,7 @@
 //! The stores of a view: opening the newest one, creating a new one, and discarding a bad one.
+//!
+//! A store is a folder `NAME.GENERATION`; each new store gets a higher generation. It has the suffix `.new` while it is built, and `.bad`
+//! while it is removed. The *keeper* is the task that owns it, and the *board* is the status that other tasks read.
 use super::{Keeper, Phase};
 use crate::{
     view::{

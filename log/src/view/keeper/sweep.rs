@@ -1,4 +1,4 @@
-//! Deletes the keys of trimmed records from a view, in small steps.
+//! Deletes the keys of trimmed records (those that retention has deleted) from a view, in small steps. One such pass is a *sweep*.
 //!
 //! A store reuses that space, but does not give it back. So a store that has lost many keys is built again.
 use super::{FollowedPartition, Keeper, Stage, follow::STEP_KEYS};
@@ -15,8 +15,8 @@ use std::{ops::Bound, time::Duration};
 
 /// Bytes that the indexes of a service are assumed to take for each byte of its state.
 const INDEX_PER_STATE: u64 = 4;
-/// Time for new keys to reuse the space of deleted ones. A busy topic with a short retention shrinks at each trim, and reads are refused during
-/// each rebuild.
+/// How long a store must stay oversized before it is rebuilt; new keys may reuse the space meanwhile. Without this wait, a busy topic with
+/// a short retention would cause a rebuild at each trim, and reads are refused during a rebuild.
 const REUSE_TIME: Duration = Duration::from_secs(60);
 
 /// A walk over the keys of one partition.
@@ -40,7 +40,8 @@ impl FollowedPartition {
 }
 
 impl Keeper {
-    /// Whether a new store would save a segment, and enough to be worth reading all logs again. On a low disk it always is.
+    /// Whether to rebuild the store to free space. The saving must exceed one WAL segment and, unless the disk is low on space, also the
+    /// cost of reading all logs again.
     pub(super) fn is_oversized(&mut self, is_low: bool) -> bool {
         let loses_partition =
             self.deleted.iter().any(|id| self.positions.contains_key(id) && !self.followed.contains_key(id));

@@ -6,9 +6,9 @@
 //! | `pace` | none | time of the last key of `times`, and bytes since |
 //! | `keys` | digest of the key (16), offset of the last record with it in its batch (8, big-endian) | index of the entry, offset of its first record |
 //!
-//! `times` is sparse: one position per second or MiB, whichever comes first. From there a search reads the headers of
-//! the batches. `keys` exists for topics with a key index, and has one position per key and batch. Since it has
-//! digests, the keys of the records found are compared.
+//! `times` is sparse: one position per second or MiB, whichever comes first. From there a search reads the headers of the batches. `keys`
+//! exists for topics with a key index, and has one position per key and batch. It stores only digests of the keys, so a lookup compares
+//! the real keys of the records that it finds.
 use super::{Change, View, ViewInput, ViewReader};
 use crate::{
     id::Offset,

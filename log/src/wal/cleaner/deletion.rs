@@ -1,9 +1,10 @@
 //! Deletes files in which no entry is left, wherever they are in the WAL.
 //!
-//! All partitions share the segments. If only the oldest ones could go, one record of a topic that keeps everything
-//! would keep all later segments. So the WAL may have gaps, and the manifest lists them.
+//! All partitions share the segments. If only the oldest segment could be deleted, a single record that never expires would
+//! keep all later segments on disk. So the WAL may have *gaps* of deleted segments. The *manifest*, which says which segments
+//! must exist, lists them.
 //!
-//! A segment without entries stays if a start needs it:
+//! Recovery reads the *footer* of each sealed segment, a summary of its frames. A segment without entries is kept if recovery needs it:
 //!
 //! - It is the newest segment, or the newest sealed one, whose footer has the state of all partitions.
 //! - It holds the footer of the segment before it, which stays.
@@ -26,8 +27,8 @@ use crate::wal::{
 use futures::future::{Either, select};
 use std::{io, pin::pin};
 
-/// With more gaps, the segments between two of them are relocated. So the manifest, which each rotation writes, stays
-/// within one block.
+/// Above this number of gaps, the cleaner empties the segments between two gaps, so that these merge. That keeps the manifest,
+/// which each rotation writes, within one block.
 const FEW_GAPS: usize = 64;
 
 impl Cleaner {
@@ -63,8 +64,8 @@ impl Cleaner {
         Ok(())
     }
 
-    /// Waits for a mark. Without one, damage in the last batch would count as a torn write, and its purges would be
-    /// undone. `false`: the writer has ended.
+    /// Waits until the writer has written a mark, which states that all earlier frames are durable. Without one, damage in the
+    /// last batch would count as a torn write, and its purges would be undone. `false`: the writer has ended.
     async fn await_mark(&self) -> bool {
         let (done, marked) = completion();
         drop(self.shared.queue.push(Op::Mark { done }, Urgency::Now));
@@ -116,13 +117,13 @@ fn unused_segments(survey: &Survey) -> Vec<u64> {
     survey.range(..FileId::Cold(0)).filter(|(_, usage)| usage.live == 0).map(|(file, _)| file.number()).collect()
 }
 
-/// The gaps that deleting unused segments would make, as far as these can be deleted.
+/// The new gaps: the runs of unused segments that can be deleted now.
 fn find_gaps(files: Files<'_>, manifest: &Manifest, unused: &[u64]) -> Vec<Gap> {
     let runs = unused.chunk_by(|one, next| one + 1 == *next);
     runs.filter_map(|run| gap_within(files, manifest, run)).take(MAX_GAPS.strict_sub(manifest.gaps.len())).collect()
 }
 
-/// The part of consecutive unused segments that a start does not need. A segment that cannot be read stays for now.
+/// The part of a run of unused segments that recovery does not need. A segment that cannot be read stays for now.
 fn gap_within(files: Files<'_>, manifest: &Manifest, run: &[u64]) -> Option<Gap> {
     let is_deleted = |number: u64| manifest.gap_of(number).is_some();
     let may_be_first = |header: &SegmentHeader| header.footer.segment != header.number || is_deleted(header.number - 1);
@@ -132,12 +133,12 @@ fn gap_within(files: Files<'_>, manifest: &Manifest, run: &[u64]) -> Option<Gap>
     Some(Gap::new(&header, last))
 }
 
-/// Whether a start could continue after this segment without it.
+/// Whether recovery could continue at the next segment if this one were deleted.
 fn may_end_gap(files: Files<'_>, manifest: &Manifest, number: u64) -> bool {
     manifest.gap_of(number + 1).is_some() || has_valid_footer(files, manifest, number + 1)
 }
 
-/// Whether a start can read a sealed segment by its footer alone.
+/// Whether recovery can read a sealed segment by its footer alone.
 fn has_valid_footer(files: Files<'_>, manifest: &Manifest, number: u64) -> bool {
     read_footer(files, manifest, number).is_some()
 }

@@ -1,8 +1,9 @@
-//! Marks a file as due for relocation if it has purged entries of a log with an erasure deadline, however few these are.
-//! Asks for rotations, so that the newest segments can be cleaned, too.
+//! Enforces *erasure deadlines*: a log can demand that the bytes of its purged entries leave the disk within some time. At the
+//! deadline, a file with any such bytes is marked as *due*: the cleaner copies its other entries out and deletes it. The
+//! cleaner never touches the two newest segments, so this module also asks the writer for new segments.
 //!
-//! Nothing is stored for this. A recovery finds the files again, but not when they lost their entries, so they are due at
-//! once. Otherwise a node that restarts often would never erase them.
+//! The deadlines are not stored. Recovery finds the files again, but not the time of the purge, so after a restart they are due
+//! at once. Otherwise a node that restarts often would never erase them.
 use super::{Cleaner, Survey};
 use crate::{
     wal::{Space, batch::Op, queue::Urgency, segment::FileId},
@@ -30,8 +31,9 @@ impl Cleaner {
         }
     }
 
-    /// Marks the files as due whose deadline has come. Asks for a rotation if one of them is too new to be cleaned. On a
-    /// low disk any garbage is worth a rotation, because no append would ever fill the newest segments.
+    /// Marks the files as due whose deadline has come. Asks for a rotation if one of them is too new to be cleaned. If the disk
+    /// is low on space, any garbage in the newest segments causes a rotation: appends are refused, so these segments would
+    /// never fill up.
     pub(super) fn mark_expired(&mut self, survey: &mut Survey) {
         self.note_vacated(false);
         let newest = self.shared.stats().segment;

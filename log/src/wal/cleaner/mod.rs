@@ -7,7 +7,9 @@
 //!   per file     without live bytes   much garbage           entries to cold files
 //! ```
 //!
-//! An entry is *live* while it is in its log. All other bytes of a file are *garbage*. Some garbage has a deadline: see `erasure`.
+//! An entry is *live* while it is in its log. All other bytes of a file are *garbage*. Some garbage has a deadline: see
+//! `erasure`. A *cold file* has committed entries of one partition that were copied out of older files. An *extent* is the run
+//! of entries that one partition has in one file.
 //!
 //! **Invariant**: only the cleaner removes files from an open WAL. So what it has surveyed stays readable.
 //! **Invariant** (R15): a failed write or sync halts the node. A lack of space, or a failed read, only delays the work.
@@ -53,7 +55,8 @@ pub(super) struct Cleaner {
     last_cold: u64,
     /// [`FileUsage::size`] of the files in the last survey.
     sizes: BTreeMap<FileId, u64>,
-    /// The extents in the last survey that have lost entries. Computing their live bytes again would need a table.
+    /// The extents in the last survey that have lost entries. Their live bytes are cached here, because computing them needs
+    /// the table of entry locations from disk.
     shortened: BTreeMap<(FileId, PartitionId), ShortenedExtent>,
     /// When the relocation of a file has failed.
     failed: BTreeMap<FileId, Instant>,

@@ -1,9 +1,10 @@
-//! Decides which files are worth a relocation, and which entries go into one cold file. Pure.
+//! Decides which files are worth a relocation, and which entries go into one cold file. Does no I/O.
 //!
-//! A relocation copies the live bytes of a file, and frees its garbage. So the emptiest files go first, and the others wait
-//! until there is too much garbage: by then they have often lost their last entries, and need no copy.
+//! A *relocation* copies the *live* entries of a file (those still in a log) to *cold files*, each for one partition. Deleting
+//! the file then frees its other bytes, the *garbage*. So the emptiest files go first, and the others wait until there is too
+//! much garbage: by then they have often lost their last entries, and need no copy.
 //!
-//! **Invariant**: if nothing is chosen although nothing is blocked and the disk has space, the garbage is at most a third
+//! **Invariant**: as long as no file is blocked and the disk has space, files are chosen until the garbage is at most a third
 //! of the live bytes, plus [`SLACK_SEGMENTS`].
 use super::Survey;
 use crate::wal::segment::FileId;
@@ -39,7 +40,7 @@ impl FileUsage {
     }
 }
 
-/// What a round may do with an extent.
+/// What a round may do with an extent, the run of entries that one partition has in one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Keep,
@@ -95,8 +96,8 @@ impl Policy {
 
     /// Groups the extents of a log. Each group becomes one cold file.
     ///
-    /// A group takes in neighbours of up to twice its size. So a partition that gets a few entries in each segment has
-    /// few files, and each entry is copied a few times: both grow with the logarithm of its size.
+    /// A group takes in neighbours of up to twice its size. So even if a partition gets only a few entries in each segment, its
+    /// number of files and the number of times that an entry is copied grow only with the logarithm of its size.
     pub(super) fn group(&self, extents: &[Candidate]) -> Vec<Range<usize>> {
         let mut groups = Vec::new();
         let mut done = 0;

@@ -1,7 +1,8 @@
-//! Copies live entries to cold files.
+//! Copies the entries that are still in a log out of old files, so that these can be deleted. The copies go to *cold files*,
+//! each with committed entries of one partition. An *extent* is the run of entries that a partition has in one file.
 //!
-//! **Invariant**: the order is: write under a side name, sync, read back, rename, sync the directory, change the index.
-//! Only then does a survey find the old files unused.
+//! **Invariant**: the order is: write under a temporary name, sync, read back, rename, sync the directory, change the index.
+//! Only then does the cleaner see the old files as unused.
 use super::{
     Cleaner,
     policy::{Action, Candidate, Policy},

@@ -16,7 +16,8 @@ use tokio::{net::TcpListener, task::JoinSet, time::timeout};
 /// Time limit for the TLS handshake of an accepted connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Listens on a port for clients. At the limit of connections, a new one takes the place of an anonymous one, or waits.
+/// Listens on a port for clients. At the limit of connections, a new one takes the place of one whose client has not signed in,
+/// or waits.
 #[derive(Debug)]
 pub struct ClientListener {
     listener: LimitedListener,

@@ -1,4 +1,4 @@
-//! Connections of clients, which end if the client does not begin in time.
+//! A connection of a client. It ends if the client does not send its first bytes in time.
 use super::ClientConnection;
 use corduroy_tls::{ByteStream, Protocol};
 use std::{
@@ -21,7 +21,7 @@ const HTTP2_PREFACE: usize = 24;
 pub struct ClientStream {
     stream: Box<dyn ByteStream>,
     connection: ClientConnection,
-    /// Decrypted bytes that the client has to send before `start` ends.
+    /// Number of decrypted bytes that the client must still send before the timer `start` fires.
     missing: usize,
     start: Pin<Box<Sleep>>,
 }
@@ -44,7 +44,7 @@ impl ClientStream {
             Protocol::Grpc => HTTP2_PREFACE,
         };
 
-        // The sizes are estimates. That of HTTP/2 includes headers that have arrived only in part, and are decompressed.
+        // Estimated bytes that the server buffers per connection. For HTTP/2 this includes the decompressed part of incomplete headers.
         connection.count_server(match protocol {
             Protocol::Http1 | Protocol::Kafka => 24 << 10,
             Protocol::Grpc => 96 << 10,

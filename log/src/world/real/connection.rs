@@ -1,9 +1,9 @@
-//! What a connection costs, and which one is closed when there are too many.
+//! Counts the memory of incoming connections, and chooses which one to close when memory or a port is full.
 //!
-//! A connection is *anonymous* until its client signs in, and all anonymous ones share an [`AnonymousMemory`]. New
-//! connections cannot be refused when that memory is full, because every client is anonymous at first. So other
-//! connections are closed instead: of the address that uses the most memory, the one with the highest product of memory
-//! and age.
+//! A connection is *anonymous* until its client signs in, and all anonymous ones share an [`AnonymousMemory`]. New connections
+//! cannot be refused when that memory is full, because every client is anonymous at first. So other anonymous connections are
+//! closed instead. The victim belongs to the address that uses the most memory, and among the connections of that address it
+//! has the highest product of memory and age.
 //!
 //! **Invariant**: a connection that is signed in is never closed for another one.
 use crate::refusals::RefusalCounter;
@@ -82,8 +82,7 @@ pub(super) enum Side {
     Write,
 }
 
-/// A client's connection, seen from its requests, which have it in their extensions. The default is signed in, and
-/// belongs to no port.
+/// A handle to a client's connection. Each request has one in its HTTP extensions. The default is signed in, and belongs to no port.
 #[derive(Clone, Debug)]
 pub struct ClientConnection(Arc<State>);
 
@@ -94,7 +93,7 @@ struct State {
     port: Arc<Port>,
     memory: AnonymousMemory,
     closer: Arc<Closer>,
-    /// Whether `usage` has a name, to be read without the lock.
+    /// Whether `usage.name` is set. This copy can be read without the lock.
     is_signed_in: AtomicBool,
     usage: Mutex<Usage>,
     last_read: Mutex<Instant>,

@@ -1,4 +1,4 @@
-//! Accepts TCP connections up to a limit, and ends those that block a write. Each connection is an open file, and the
+//! Accepts TCP connections up to a limit, and closes those whose client stops reading. Each connection is an open file, and the
 //! log must always be able to open another one: a node that cannot create a segment halts.
 //!
 //! These limits hold for every port of a node, with any protocol, with and without TLS.
@@ -22,7 +22,7 @@ use tokio::{
 
 /// Open files that are left to the log and to outgoing connections.
 const RESERVED_FILES: u64 = 512;
-/// Ports of a node. They get equal shares of the other files, so that no port can lock out another.
+/// Ports of a node. They get equal shares of the remaining file descriptors, so that no port can lock out another.
 const PORTS: u64 = 4;
 /// Maximum connections of a port if the process may open enough files. It bounds their memory.
 const MAX_CONNECTIONS: u64 = 10_000;
@@ -43,7 +43,7 @@ pub struct ConnectionLimits {
     pub write_timeout: Duration,
 }
 
-/// Listens on a TCP port. At the limit, a new connection takes the place of an anonymous one, or waits.
+/// Listens on a TCP port. At the limit, a new connection takes the place of one whose client has not signed in, or waits.
 #[derive(Debug)]
 pub(super) struct LimitedListener {
     listener: TcpListener,

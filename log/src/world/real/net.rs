@@ -12,7 +12,8 @@
 //! With TLS, both sides prove which node they are before the preface. This is checked again while the connection is
 //! open, since the cluster key may be replaced. Without TLS, nothing is encrypted or proven.
 //!
-//! A tunnel is the same stream of bytes, with its own TLS session and keepalives, in the packets of another connection.
+//! A *tunnel* connects two nodes through a third one. It is the same stream of bytes, with its own TLS session and keepalives,
+//! inside the packets of another connection, its *carrier*.
 use super::{
     AnonymousMemory,
     listener::{ConnectionLimits, LimitedListener, LimitedStream},
@@ -56,7 +57,7 @@ const HANDSHAKES_BYTES: usize = 8 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often each side sends a frame without a packet.
 const KEEPALIVE: Duration = Duration::from_secs(2);
-/// How long nothing may arrive.
+/// A connection on which nothing arrives for this long is given up.
 const SILENCE: Duration = Duration::from_secs(5);
 /// How often the certificate of the node at the other end is checked again.
 const TRUST_INTERVAL: Duration = Duration::from_secs(2);
@@ -187,7 +188,8 @@ fn carry(carrier: Connection) -> DuplexStream {
     let (near, far) = duplex(TUNNEL_BYTES);
     let (mut reader, mut writer) = split(far);
 
-    // Only the end of a source ends the task, not a failed write: the other direction may still bring the reason.
+    // The task ends when one direction has nothing more to read. A failed write does not end it, because the other direction
+    // may still deliver the reason for the failure.
     let send = async move {
         let mut chunk = vec![0; TUNNEL_BYTES];
         while let Ok(length @ 1..) = reader.read(&mut chunk).await {

@@ -2,10 +2,10 @@
 //!
 //! A node binds its ports some time after they were chosen, and again after a restart. Meanwhile nothing else may get them:
 //!
-//! - The kernel does not, because the ports are below its range for outgoing connections.
-//! - Other callers in this process do not, because no port is returned twice.
-//! - Other processes that use this module do not. A process claims a block of ports by binding the first one for UDP, and
-//!   holds that socket until it ends.
+//! - The kernel does not assign them, because the ports are below its range for outgoing connections.
+//! - Other callers in this process do not get them, because no port is returned twice.
+//! - Other processes that use this module do not get them. A process claims a block of ports by binding the first one for UDP,
+//!   and holds that socket until it ends.
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr, UdpSocket},

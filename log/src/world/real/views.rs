@@ -1,16 +1,16 @@
-//! Stores on sled 0.34.
+//! The key-value stores of views (read models that can be rebuilt from the log), on sled 0.34.
 //!
 //! sled writes on threads of its own, with fewer syncs than POSIX requires for durability. After a power cut it may
 //! fail to open, may panic, and may have lost flushed data. None of that matters, since nothing relies on the data; but
 //! it must not end the process. So panics are caught in every call, and a failed store is dropped on a separate thread
 //! that nothing waits for, because its destructor flushes, too.
 //!
-//! All trees are in one sled tree, whose batches are atomic without a transaction. A key is the byte `LAYOUT`, the name
-//! of the tree, a zero byte, and the key.
+//! All trees (named key spaces) of a store are in one sled tree, whose batches are atomic without a transaction. A key is the
+//! byte `LAYOUT`, the name of the tree, a zero byte, and the key.
 //!
-//! Neighboring pairs are stored together, as one value of sled: a *block*. For each value that changes, sled copies a
-//! page and writes to its log, and most pairs that a view changes at once are neighbors. The key of a block is the last
-//! key that belongs to it.
+//! Neighboring pairs are stored together, as one value of sled: a *block*. This saves work: sled copies a page and writes to
+//! its log for each value that changes, and most pairs that a view changes at once are neighbors. The key of a block is the
+//! last key that belongs to it.
 //!
 //! Changes are collected in memory, and many batches go to sled as one. So a block that they all change is written once.
 use super::disk::{DIRECTORY_MODE, FILE_MODE};
@@ -127,7 +127,8 @@ fn open(path: &Path, config: &sled::Config) -> Result<Box<dyn ViewStore>, StoreE
     }
 }
 
-/// sled creates its files for everybody to read. Later it adds some only in `blobs`, which protects them.
+/// Makes the files of a store private, because sled creates them readable for everybody. It adds later files only in the
+/// directory `blobs`, whose mode then protects them.
 fn restrict_modes(store: &Path) -> io::Result<()> {
     fs::read_dir(store)?.try_for_each(|entry| {
         let entry = entry?;

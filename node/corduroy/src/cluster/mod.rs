@@ -139,7 +139,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The text of a configuration file, in which each node is reached at `ports_of` it.
+    /// The text of a configuration file. `ports_of` gives the ports at which each node is reached.
     fn configuration(&self, ports_of: impl Fn(&NodeProcess) -> Ports) -> String {
         let mut text = format!("cluster_id = \"{}\"\n\n{}", self.id, self.settings);
         for node in &self.nodes {
@@ -191,8 +191,8 @@ impl Cluster {
         Ok(addresses)
     }
 
-    /// Tells a stopped node to reach others through proxies: at `peer_ports` instead of theirs, by node. Clients use
-    /// `client_ports`, also when a node redirects them.
+    /// Configures the stopped node `id` to use proxies. It connects to other nodes at `peer_ports`. Clients connect at `client_ports`,
+    /// also when this node redirects them. Both maps give the port of a proxy by the id of the node behind it.
     ///
     /// # Errors
     /// Its configuration cannot be written.

@@ -1,4 +1,4 @@
-//! `corduroy access`: who may use the cluster, and for what.
+//! `corduroy access`: creates, renews and revokes credentials, and changes the rules that say what their owners may do.
 use crate::{
     cli::block_on,
     connect::AdminArgs,
@@ -251,7 +251,8 @@ fn print_secret(text: &str) -> io::Result<()> {
 async fn rules_of(admin: &Admin, name: &str) -> Result<Vec<String>, Failure> {
     let all = admin.list_access().await;
     if let Err(Error::NotAllowed(_) | Error::NotSignedIn(_)) = all {
-        // Try the change anyway, so that the audit log records it with the name. No node accepts a change without rules.
+        // Send the change anyway, so that the audit log records the attempt with this name. It cannot succeed, because nodes refuse
+        // an empty list of rules.
         let _ = admin.change_access(name, &[]).await;
     }
 

@@ -1,4 +1,6 @@
-//! `corduroy cluster`: the key file of a cluster, and the end of its hold after a restore.
+//! `corduroy cluster`: creates and rotates the key file that all nodes share, and resumes a cluster that was restored from a backup.
+//!
+//! A restored cluster is *held* until it is resumed: services execute nothing, and retention deletes no records.
 use crate::{
     cli::block_on,
     connect::AdminArgs,

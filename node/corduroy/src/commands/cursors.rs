@@ -1,4 +1,7 @@
 //! `corduroy cursors`: lists, sets and deletes the committed offsets of consumers.
+//!
+//! Besides its offset, a cursor has a *fence* (a fencing token). A consumer raises it when it takes over the cursor, and commits with a
+//! lower fence are refused.
 use crate::{
     cli::block_on,
     commands::read::Target,

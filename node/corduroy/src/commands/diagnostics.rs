@@ -1,4 +1,5 @@
-//! `corduroy consumers`, `latency`, `disks`, `backups` and `elections`: one command for each question of an operator.
+//! `corduroy consumers`, `latency`, `disks`, `backups` and `elections`. Each collects the same diagnostics from all nodes, and prints
+//! one part of them. A *finding* is a problem that the diagnostics show, with advice.
 use crate::{
     cli::block_on,
     connect::AdminArgs,

@@ -1,4 +1,6 @@
 //! `corduroy inspect`: the state of an aggregate at a point in time, and the events behind it.
+//!
+//! An *aggregate* is the state that a service keeps for one key. A node computes it from the log; this file only asks and prints.
 use crate::{
     exit::Failure,
     moment::parse_time,

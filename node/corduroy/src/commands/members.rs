@@ -172,7 +172,8 @@ fn to_text(cluster: &ClusterStatus) -> String {
     text
 }
 
-/// Which nodes run which version, and for which ones a new version waits. `None`: all run the same build.
+/// Describes a rolling upgrade: which nodes run which version, and which nodes must be upgraded before a new state version, event
+/// format or protocol version is used. `None`: no versions differ.
 fn describe_upgrade(cluster: &ClusterStatus) -> Option<String> {
     let nodes: Vec<&NodeView> = cluster.nodes.iter().filter(|node| node.replaced_by.is_none()).collect();
     let mut lines = Vec::new();

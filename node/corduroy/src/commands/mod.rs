@@ -1,7 +1,7 @@
 //! The command line of a program: its subcommands, one in each module, and its help.
 //!
 //! Addresses, credentials, timeout and format, and the flags of `node`, can also be set by environment variables (`--http`
-//! by `CORDUROY_HTTP`); the flag wins. Help texts are written for `corduroy`, and get the name of the program here.
+//! by `CORDUROY_HTTP`); the flag wins. Help texts say `corduroy`; this module replaces that word with the name of the program.
 mod access;
 mod append;
 mod audit;

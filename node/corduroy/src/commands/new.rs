@@ -1,4 +1,4 @@
-//! `corduroy new`: a project to begin with.
+//! `corduroy new`: creates a Cargo project from a template.
 use crate::{
     App, Plugin,
     exit::{self, Failure},

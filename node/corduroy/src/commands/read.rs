@@ -348,7 +348,8 @@ impl Reader {
         }
     }
 
-    /// Waits for the bounds of a partition, as long as any other one is `working`.
+    /// Returns the bounds of a partition. If it is down, waits for it, unless it was the last one that worked. `working` counts the
+    /// partitions that are not down.
     async fn await_bounds(&self, partition: u32, working: &Cell<usize>) -> Result<Offsets, Error> {
         let error = match self.bounds(partition).await {
             Err(error) if error.is_retryable() && working.get() > 1 => error,

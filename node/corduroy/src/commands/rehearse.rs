@@ -1,4 +1,5 @@
-//! `corduroy rehearse`: checks this build against a backup.
+//! `corduroy rehearse`: before a deployment, replays the events in a backup with this build, and checks that it computes the same
+//! states as the build that wrote them.
 use crate::{
     app::App,
     cli::block_on,

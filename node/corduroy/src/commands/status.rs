@@ -1,4 +1,7 @@
 //! `corduroy status`: whether the cluster is healthy, and what is wrong.
+//!
+//! A *finding* is a problem or a warning, with advice. The *views* of a node are its read models, which follow the log. A cluster is
+//! *held* from a restore until an operator resumes it: services execute nothing, and retention deletes no records.
 mod wait;
 
 use crate::{
@@ -110,7 +113,7 @@ fn warnings_of_nodes(report: &ClusterReport) -> Vec<Finding> {
         }
     }
 
-    // The warnings about a hold sum up its delays.
+    // In a held cluster all retention is delayed, and the warnings about the hold say so already.
     for partition in report.cluster.partitions.iter().filter(|_| report.diagnostics.hold.is_none()) {
         let PartitionView { topic, partition, retention_delay: Some(why), .. } = partition else { continue };
         let text = format!("{topic}/{partition} keeps records that its retention lets go: {why}");

@@ -1,4 +1,4 @@
-//! `corduroy timers`: the timers that services have set.
+//! `corduroy timers`: lists the timers of services. A timer is a command that a service sends to itself at a later time.
 use crate::{
     exit::Failure,
     output::Format,

@@ -169,7 +169,7 @@ fn warn_of_two_replicas(replication: Option<u32>) {
     }
 }
 
-/// Asks the user. The answer may come hours later, and holds only for the topic as it was shown.
+/// Asks the user to confirm. The answer may come hours later, so this fails if the topic has changed since it was shown.
 async fn confirm_change(admin: &Admin, topic: &TopicInfo, consequence: &str) -> Result<(), Failure> {
     confirm(consequence)?;
     let (_, current) = look_up(admin, &topic.name).await?;

@@ -1,4 +1,7 @@
 //! `corduroy why`: the steps of a request in all services, as a tree.
+//!
+//! A *step* is one input that a service has processed, with its events and other results. Its children are the steps that it has
+//! caused. A node searches the logs for the steps; this file only asks and prints.
 use crate::{
     commands::diagnostics::parse_since,
     exit::Failure,

@@ -1,10 +1,10 @@
-//! Record batches of Kafka 0.11 and later ("magic 2"). They are read in all four compressions, and written in none.
+//! Record batches of Kafka 0.11 and later ("magic 2"). Decoding supports gzip, snappy, lz4 and zstd. Encoding never compresses.
 use super::{Code, Error, Field as _, Malformed, Reader, TRUNCATED, messages::BatchHeader};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use corduroy_proto::{Header, NewRecord, Record};
 use std::io::{self, Read};
 
-/// Positions in a [`BatchHeader`]. The length and the checksum are those of all that follows them.
+/// Byte positions in a [`BatchHeader`]. The length field and the checksum each cover all bytes that follow them.
 const LENGTH_END: usize = 12;
 const MAGIC: usize = 16;
 const CRC_END: usize = 21;
@@ -34,7 +34,7 @@ fn compression(batch: &[u8]) -> u8 {
     batch.get(CRC_END + 1).map_or(0, |attributes| attributes & COMPRESSION)
 }
 
-/// The producer of a batch that is not checked yet.
+/// Reads the producer from the header, without validating the batch. `None`: it is not idempotent, or the header is truncated.
 pub fn producer(batch: &Bytes) -> Option<Producer> {
     let BatchHeader { producer: id, epoch, sequence, .. } = Reader::new(batch.clone(), 0).read().ok()?;
     (id >= 0).then_some(Producer { id, epoch, sequence })

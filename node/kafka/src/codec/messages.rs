@@ -1,6 +1,6 @@
-//! Requests and responses.
+//! The Kafka requests and responses that the port supports, each field with its protocol versions.
 //!
-//! **Invariant**: offsets, ids and epochs of a response default to -1, so no error can be taken for a success at offset 0.
+//! **Invariant**: offsets, ids and epochs of a response default to -1, so a client cannot mistake an error for a success at offset 0.
 use super::{Code, Field, Malformed, Reader};
 use bytes::Bytes;
 use std::ops::RangeInclusive;
@@ -298,7 +298,7 @@ messages! {
     MemberDescription { member: String, instance [4..]: Option<String>, client: String, host: String, metadata: Bytes, assignment: Bytes }
     DeleteGroups { names: Vec<String> }
     DeleteGroupsResponse { throttle_ms: i32, groups: Vec<DeletionResult> }
-    // How the metadata and the assignment of a member begin if its protocol type is "consumer".
+    // The first fields of a member's metadata and of its assignment, if the protocol type of the group is "consumer".
     ConsumerSubscription { version: i16, topics: Vec<String> }
     ConsumerAssignment { version: i16, topics: Vec<Topic<u32>> }
 

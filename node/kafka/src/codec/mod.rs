@@ -1,11 +1,12 @@
-//! The wire format of Kafka. Pure.
+//! Encodes and decodes the wire format of Kafka, without any I/O.
 //!
 //! - [`messages`]: requests and responses, each field with its versions.
 //! - [`batch`]: record batches, and their compression.
 //!
-//! None of these versions is "flexible", except for ApiVersions 3.
+//! Except for ApiVersions 3, no supported version is "flexible" (Kafka's encoding with compact lengths and tagged fields).
 //!
-//! **Invariant**: nothing is allocated because a length field says so. A message has at most [`MAX_ELEMENTS`] in all its arrays.
+//! **Invariant**: memory is allocated only for bytes that have arrived, never for what a length field announces. All arrays of a message
+//! together have at most [`MAX_ELEMENTS`] elements.
 #![allow(missing_docs, reason = "the fields are those of Kafka's protocol guide")]
 
 pub mod batch;
@@ -88,7 +89,7 @@ pub struct Error {
     pub text: String,
 }
 
-/// The rest of a message.
+/// Decodes the fields of a message in order. Holds the bytes that are not read yet.
 #[derive(Debug)]
 pub struct Reader {
     bytes: Bytes,
@@ -195,7 +196,7 @@ impl Field for String {
         from.read().map(Option::<String>::unwrap_or_default)
     }
     fn write(&self, to: &mut Vec<u8>, _: i16) {
-        // An error may quote a text of the longest size.
+        // Truncate: an error message may quote a client's string that already has the maximum length.
         let length = self.floor_char_boundary(i16::MAX as usize);
         to.put_i16(length as i16);
         to.put_slice(&self.as_bytes()[..length]);

@@ -1,4 +1,5 @@
-//! The rules for clients of the log. The ports only translate between their protocols and these.
+//! The checks that apply to every client of the log, whichever protocol it uses. A port decodes a request, and then calls an
+//! `Entrance`: the log together with the principal (the authenticated sender) of that request.
 //!
 //! ```text
 //!   command line, Rust client ─▶ gRPC ─┐
@@ -7,10 +8,10 @@
 //!                                                                            embedded code ───┘
 //! ```
 //!
-//! **Invariant**: a name is checked first, so later errors quote only short names. The right is checked next, so a
-//! stranger learns nothing.
+//! **Invariant**: a name is checked first, so later errors quote only short names. The right is checked next, so a client
+//! without the right does not even learn whether the topic exists.
 //!
-//! `docs/use/entrances.md` lists what differs on purpose, and a test runs each of its rows through each entrance.
+//! `docs/use/entrances.md` lists the intended differences between the protocols. A test runs each of its rows through each protocol.
 use crate::{
     api::shared::Shared,
     engine::registry::Registry,
@@ -54,12 +55,12 @@ pub enum RequestError {
     TopicReplaced(String),
 }
 
-/// A request that may have a record in the audit log.
+/// A request that can be recorded in the audit log.
 pub(crate) trait Audited: Sync {
     fn request_audit(&self) -> Option<RequestAudit>;
 }
 
-/// The log, as the sender of a request may use it.
+/// Access to the log on behalf of the sender of one request, with checks of its rights and quotas.
 #[derive(Clone, Copy)]
 pub struct Entrance<'a> {
     pub(crate) shared: &'a Shared,
@@ -69,14 +70,16 @@ pub struct Entrance<'a> {
     pub(crate) began: Instant,
 }
 
-/// What the offsets of a reader refer to. `None`: the reader has not stored that.
+/// Identifies the log from which a reader got its offsets. Offsets can refer to other records after the topic is deleted and
+/// created again (new topic id), or after the cluster is restored from a backup (new restore id). `None`: the reader has not
+/// stored that id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct History {
     pub topic_id: Option<u32>,
     pub restore_id: Option<u64>,
 }
 
-/// The current history of a topic, for a reader to store with its offset.
+/// The current topic id and restore id, for a reader to store with its offset. See [`History`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CurrentHistory {
     pub topic_id: u32,
@@ -130,7 +133,7 @@ pub(crate) struct RecordPosition {
 /// Why an append has failed, and what it has stored nevertheless.
 pub(crate) struct AppendFailure {
     pub error: LogError,
-    /// One for each record, if any was appended. `None`: the error is about this record.
+    /// One for each record of the request, or empty if none was acknowledged. `None`: the error applies to this record.
     pub positions: Vec<Option<RecordPosition>>,
 }
 
@@ -185,8 +188,9 @@ impl Entrance<'_> {
         }
     }
 
-    /// Refuses a request whose sender may have given up and continued at another node. Call this just before a change that can undo a
-    /// later change.
+    /// Refuses a request that may be outdated, because it has waited too long or the process was paused. Its sender may have
+    /// timed out, and sent newer requests to another node. Call this just before a change that could undo those, such as a
+    /// cursor commit.
     pub fn check_recent(self) -> Result<(), LogError> {
         let why = match self.shared.pauses().may_have_delayed(self.began) {
             true => "was paused",
@@ -200,14 +204,15 @@ impl Entrance<'_> {
         )))
     }
 
-    /// As [`Entrance::check_recent`], after a majority has answered this node. For a change that first reads from other nodes: behind a
-    /// broken link those reads would wait, and the change would follow when it heals.
+    /// Waits until a majority has answered this node, and then calls [`Entrance::check_recent`]. Use it before a change that
+    /// first reads from other nodes. During a network partition those reads would block, and the outdated change would be made
+    /// when the network heals.
     pub(crate) async fn confirm_recent(self) -> Result<(), LogError> {
         self.shared.log()?.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await?;
         self.check_recent()
     }
 
-    /// Refuses appends of this sender to a topic.
+    /// Checks that the sender may append to a topic.
     pub fn check_append(self, topic: &str) -> Result<(), RequestError> {
         check_name(topic)?;
         self.require(Right::Write(topic), topic)?;
@@ -228,7 +233,7 @@ impl Entrance<'_> {
         let is_routed = partitions > 1 && records.iter().any(|record| record.partition.is_none());
         let Batches { by_partition: batches, positions } = Batches::new(log, topic, partitions, records)?;
 
-        // A sender that counts for the whole topic would have some of its records taken for duplicates.
+        // Sequence numbers count per partition. If a producer numbered its records across partitions, some would look like duplicates.
         if options.producer.is_some_and(|stamp| batches.len() > 1 || (stamp.sequence > 0 && is_routed)) {
             return Err(LogError::Invalid(
                 "a producer counts its records for each partition: name one partition for the whole request".into(),
@@ -267,19 +272,21 @@ impl Entrance<'_> {
         Err(AppendFailure { error, positions })
     }
 
-    /// Refuses reads of this sender in a topic, which may be an internal topic of the nodes.
+    /// Checks that the sender may read a topic, which may be an internal topic of the nodes.
     pub fn check_read(self, topic: &str) -> Result<(), RequestError> {
         check_name(topic)?;
         self.require(Right::Read(topic), topic)
     }
 
-    /// Refuses to tell this sender where the partitions of a topic begin and end. A writer needs the end for a conditional append.
+    /// Checks that the sender may see the start and end offsets of a topic. Writers may, too: they need the end for a
+    /// conditional append.
     pub(crate) fn check_offsets(self, topic: &str) -> Result<(), RequestError> {
         check_name(topic)?;
         if self.principal.may(Right::Write(topic)) { Ok(()) } else { self.require(Right::Read(topic), topic) }
     }
 
-    /// Checks that a reader can continue at an offset of the history that it has stored.
+    /// Checks that a reader's offset is still valid: since `stored`, the topic was not created again, and no restore has lost
+    /// records before the offset.
     pub(crate) fn check_position(
         self,
         topic: &str,
@@ -334,7 +341,7 @@ impl Entrance<'_> {
             self.check_cursor_quota(cursor).await?;
         }
 
-        // Without a stored history, the log looks for a topic that this node does not know yet.
+        // Skipped without stored ids: this check would refuse a topic that this node does not know yet, whereas the log looks it up.
         if let CursorChange::Commit(offset, stored) = change
             && stored != History::default()
         {
@@ -412,7 +419,7 @@ pub(crate) fn to_append(
     Ok((number, log.partition(topic, number)?))
 }
 
-/// Finds a topic, also if another node has only just created it. So "no such topic" is final.
+/// Finds a topic. If this node does not know it, updates the cluster map and looks again. So `UnknownTopic` is a definite answer.
 pub(crate) async fn find_topic(log: &Log, name: &str) -> Result<Topic, LogError> {
     match log.find_topic(name) {
         Err(LogError::UnknownTopic(_)) => {

@@ -1,5 +1,6 @@
 //! What the crate `corduroy-kafka` needs of a node: a listener with its limits and its TLS, sign-in, the audit log, memory and metrics.
-//! This module knows nothing of the protocol.
+//! This module knows nothing of the Kafka protocol. A connection begins as a `Stranger`, and becomes a `Session` when it signs
+//! in with a token. The session has a principal: the name and the rights of the client.
 use crate::{
     api::{
         entrance::{self, Audited, CursorChange, CursorPath, History},
@@ -184,24 +185,26 @@ impl Audited for Session {
 }
 
 impl Session {
-    /// The log, as this client may use it.
+    /// Access to the log on behalf of this client, with checks of its rights.
     pub fn entrance(&self) -> Entrance<'_> {
         Entrance { shared: &self.connection.shared, principal: &self.principal, request: self, began: self.began }
     }
 
-    /// The same client, during a request with this name.
+    /// The session for a new request. `api` is the name of its Kafka API.
     pub fn for_request(&self, api: &'static str) -> Self {
         Session { api, began: Instant::now(), ..self.clone() }
     }
 
-    /// Notes that a part of this request is done. If the part was in time, the age of the request counts from now.
+    /// Restarts the age of this request after one of its parts is done, unless the request is too old already. So a request with
+    /// many parts, such as the deletion of several topics, is not refused by [`Entrance::check_recent`] for its total duration.
     pub fn note_progress(&mut self) {
         if self.entrance().check_recent().is_ok() {
             self.count_age_from(Instant::now());
         }
     }
 
-    /// Lets the age of this request count from an instant, up to which the client has seen progress. A pause of the node still counts.
+    /// Measures the age of this request from `instant`, the last time at which the client saw progress, if that is later than
+    /// its start. Does nothing if the process was paused: then [`Entrance::check_recent`] must still refuse the request.
     pub fn count_age_from(&mut self, instant: Instant) {
         if !self.connection.shared.pauses().may_have_delayed(self.began) {
             self.began = self.began.max(instant);

@@ -5,7 +5,7 @@
 // The state of the node, as handlers see it.
 pub(crate) mod shared;
 
-// The rules for appends, reads and cursors that hold at all ports.
+// The checks of appends, reads and cursors that all protocols share.
 mod entrance;
 
 // Reads the records of a topic, as a stream or as a page.
@@ -29,5 +29,5 @@ mod operations;
 // The pages of the web console.
 pub mod console;
 
-// The other HTTP routes of the node. Puts all routes together with those of the program.
+// The other HTTP routes of the node. Also combines all routes with those of the embedding program.
 pub(crate) mod site;

@@ -1,4 +1,6 @@
-//! The state of a node that the handlers of all its ports share.
+//! The state of a node that the handlers of all its ports share: its configuration and log (`Lifecycle`), its security
+//! (`Guard`), its metrics and alerts (`Monitor`), its services, the memory quotas for clients, and the detection of process
+//! pauses (`Pauses`).
 use crate::{
     config::NodeConfig,
     engine::{calls::Services, registry::Registry},
@@ -17,7 +19,7 @@ use tokio::net::TcpListener;
 
 /// Memory for the bodies of HTTP requests with credentials, while they arrive.
 const HTTP_BODIES: usize = 256 << 20;
-/// Memory for decoded appends, and for what waits behind them in their gRPC streams.
+/// Bytes of memory for decoded appends, and for the data that is buffered behind them in their gRPC streams.
 const BACKLOG: usize = 1 << 30;
 
 /// Shared state of a node. Clones are cheap and refer to the same state.

@@ -5,13 +5,13 @@ use super::{
     validate::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, PEER_PORT, all_interfaces, is_loopback, split_address},
 };
 
-/// A port of this machine that the node chooses when it joins.
+/// A loopback address with port 0, which stands for a port that the node chooses when it joins.
 const CHOSEN: &str = "127.0.0.1:0";
 
 impl SettingsReader {
     /// The members through which this node joins a cluster. `None`: this node is in the list of nodes.
     pub(super) fn join(&self) -> Result<Option<JoinConfig>, ConfigError> {
-        // Variables without a value are empty.
+        // An environment variable that is set to nothing gives an empty text, which counts as not set.
         let contacts: Vec<String> =
             self.flags.join.iter().flatten().filter(|contact| !contact.is_empty()).cloned().collect();
         let own = self.flags.address.as_ref().filter(|address| !address.is_empty());
@@ -25,7 +25,7 @@ impl SettingsReader {
             let problem = "a node that joins a running cluster (--join) gets its id from there: omit this setting";
             return Err(self.wrong("node_id", id, problem));
         }
-        // All nodes may share a file with the list.
+        // A list of nodes is accepted only from a configuration file, because all nodes may share that file.
         if self.is_set("nodes") && self.file_of("nodes").is_none() {
             return Err(self.wrong(
                 "nodes",

@@ -1,4 +1,5 @@
-//! The settings of a node: keys, defaults and ranges. The fields explain them; for users, `docs/operate/configuration.md`.
+//! The settings of a node: keys, defaults and ranges. Each is explained at the field that it sets, and for users in
+//! `docs/operate/configuration.md`.
 use super::{
     ConfigError, LogFile, NodeConfig, SecurityConfig, ServiceConfig, SettingsReader, StateLimits, units::Size,
 };

@@ -129,7 +129,8 @@ pub fn reference() -> std::collections::BTreeSet<[String; 3]> {
     reader.keys.iter().map(row).collect()
 }
 
-/// Whether a key of a program has the variable of a node's key or of a flag, or is a table of the node.
+/// Whether a program's own key collides with the node's: it has the same environment variable as a key or a flag of the node, or the
+/// name of one of its TOML tables.
 fn is_taken(key: &str, of_node: &[String]) -> bool {
     const FLAGS: [&str; 9] = ["admin", "config", "credentials", "format", "grpc", "http", "id", "peers", "timeout"];
     let collides =

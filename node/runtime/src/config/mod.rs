@@ -65,7 +65,7 @@ pub struct NodeConfig {
     /// Host names that HTTP requests may use, in lower case. `localhost`, IP addresses and the name in `nodes.http` are
     /// always allowed.
     pub host_names: Vec<String>,
-    /// Number of dead letters in a partition from which on they are reported as alerts.
+    /// Dead letters are reported as alerts once a partition has at least this many.
     pub alert_at: u32,
     /// A file for log lines, in addition to standard error.
     pub log_file: Option<LogFile>,
@@ -80,7 +80,8 @@ impl NodeConfig {
 
     /// The limits of the ports for clients.
     pub(crate) fn connection_limits(&self) -> ConnectionLimits {
-        // The other half is for the port for nodes, and for what the allocator cannot reuse.
+        // Client ports get half of the memory for unauthenticated connections. The other half covers the peer port, and memory that
+        // the allocator cannot reuse.
         let bytes = usize::try_from(self.security.anonymous_bytes / 2).unwrap_or(usize::MAX);
         let anonymous = self.cluster_key.as_ref().map(|_| AnonymousMemory::new(bytes));
         ConnectionLimits { anonymous, ..ConnectionLimits::default() }
@@ -172,8 +173,8 @@ pub struct StateLimits {
     pub gateway_keys: Duration,
     /// Maximum number of client keys of a principal, or of one of its end users, in a partition. New keys beyond it are refused. 0: no limit.
     pub quota: u64,
-    /// Bytes of changed aggregates and new keys to keep in memory. A checkpoint with more changes than this, and more than an eighth
-    /// of the last table, writes a new table.
+    /// Bytes of changed aggregates and new keys to keep in memory. If the changes exceed both this and an eighth of the state file
+    /// on disk (the table), the next checkpoint writes a new table.
     pub changed_bytes: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Validates the settings that have flags: the cluster key, the identity of a node, and its addresses.
+//! Validates the settings that have flags: the cluster key (the secret file that all nodes share), the identity of a node, and its
+//! addresses. Also has the default ports.
 use super::{ClusterKeyFile, ConfigError, Listen, SettingsReader, flags::NodeEntry};
 use corduroy_log::{ClusterId, NodeAddress, check_name};
 use corduroy_tls::ClusterKey;
@@ -155,7 +156,7 @@ impl SettingsReader {
             return if listed.is_empty() { format!("127.0.0.1:{port}") } else { listed.to_owned() };
         }
 
-        // All interfaces: the name in `nodes` can have another address on this machine, such as 127.0.1.1.
+        // Listen on all interfaces, because on this machine its own name may resolve to another address, such as 127.0.1.1.
         let all = all_interfaces(&own.peer);
         let port = split_address(listed).map_or(port, |(_, port)| port);
         format!("{all}:{port}")

@@ -1,4 +1,5 @@
-//! Read models: the events of a service, in a database of the program.
+//! *Projections*: code of the program that writes the events of a service into its own database, as a read model. That database also
+//! stores the *position*, the offsets up to which the events were applied.
 //!
 //! ```text
 //!   open ─▶ position ─▶ events after it ─▶ apply: rows and the new position, in one transaction ─┐

@@ -1,4 +1,5 @@
-//! The services of a node.
+//! The registry of a node's services. It checks their declarations, connects them to the log, creates their topics, and passes each
+//! incoming call to the `ServiceHost` that runs the service on this node.
 use crate::{
     config::{ConfigError, NO_SERVICES, ServiceConfig},
     engine::{
@@ -395,7 +396,7 @@ impl Registry {
         lacking.sum()
     }
 
-    /// For a service without a topic: the explanation, if some nodes run it, but too few.
+    /// Explains why a service has no topic yet, if the reason is that too few nodes run it. `None` also if no node does.
     pub(crate) fn describe_shortage(&self, service: &str) -> Option<String> {
         let log = self.log().ok()?;
         let needed = self.needed_nodes(log, service);

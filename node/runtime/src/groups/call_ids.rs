@@ -1,8 +1,9 @@
-//! The identities of calls. A node repeats a call until it is answered, so an earlier attempt may arrive late. A heartbeat would then
-//! bring back a member that has left. Pure.
+//! Numbers the calls to the coordinator of consumer groups, so that it can recognize repeated ones. A node repeats a call until it
+//! is answered, so an earlier attempt may arrive late. A late heartbeat would bring back a member that has left. No I/O.
 //!
-//! **Invariant**: a coordinator executes a call once, and none that is over or was meant for an earlier term. The next coordinator may
-//! execute it again for a sender that still waits. The call then finds its own result, and changes at most a fence.
+//! **Invariant**: a coordinator executes each call at most once. It refuses a call that its sender has finished, or has sent to an
+//! earlier term. The next coordinator may execute a call again if the sender still waits. That is harmless: the change is there
+//! already, and at most the group's fencing number rises.
 use super::AttemptError;
 use corduroy_log::{NodeId, Term};
 use corduroy_proto::groups::{GroupAnswer, GroupCallId};

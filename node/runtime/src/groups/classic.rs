@@ -6,8 +6,10 @@
 //!                                  ▲───────────── a member joins, leaves or expires ───────────┘
 //! ```
 //!
-//! Subscriptions and assignments are opaque bytes, so every assignor works. A member that waits repeats its call, which keeps its
-//! session, and also lets the timeouts of a rebalance take effect.
+//! Subscriptions and assignments are opaque bytes, so every assignor works. No call blocks: a member that has to wait gets
+//! `Verdict::Wait`, and its call is repeated. Each repetition keeps its session alive, and checks the timeout of the rebalance.
+//!
+//! Each generation raises the group's *fence*, a number that commits carry, so that those of earlier generations can be rejected.
 use super::coordinator::Draft;
 use corduroy_proto::groups::{
     ClassicGroup, ClassicJoin, ClassicSync, FenceRequest, GroupAnswer, Member, Verdict, group_call::Action,
@@ -16,7 +18,7 @@ use std::time::Duration;
 
 /// The first member waits this long for others that start with it.
 const FIRST_DELAY: Duration = Duration::from_millis(500);
-/// Commits renew the time of a group's last use only this often, in microseconds.
+/// A commit updates the group's `used_at` at most once in this time, in microseconds, because each update must be stored.
 const USE_STEP: u64 = 3600 * 1_000_000;
 
 type Answer = Result<GroupAnswer, Verdict>;

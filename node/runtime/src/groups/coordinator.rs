@@ -1,4 +1,7 @@
-//! The groups, and the sessions of their members. Pure.
+//! The state machine of the coordinator: all consumer groups, and the sessions of their members. No I/O.
+//!
+//! A *step* handles one call. A *fence* is a rising number that each commit of an offset carries. A partition rejects a commit with
+//! a lower fence than it has seen, so a former owner cannot overwrite the offset.
 #[cfg(feature = "kafka")]
 use super::classic;
 use super::native;
@@ -42,7 +45,8 @@ pub(super) struct Draft<'a> {
 }
 
 impl Draft<'_> {
-    /// Gives the group a fence above its last one and `above`. Log time keeps fences rising when a group is deleted and used again.
+    /// Gives the group a fence that is higher than both its last one and `above`. A fence is also at least the log time, so fences
+    /// keep rising when a group is deleted and created again.
     pub(super) fn raise_fence(&mut self, above: u64) -> u64 {
         let group = self.group.to_mut();
         group.fence = group.fence.max(above).saturating_add(1).max(self.now.log_time.0);

@@ -11,10 +11,11 @@
 //! - `task` runs the coordinator on the leader, and stores its changes.
 //! - `offsets` reads, resets and deletes the cursors of a group.
 //!
-//! **Invariant**: a change is stored before it is answered, and only heartbeats are not stored. So a new coordinator goes on without a
-//! rebalance.
+//! **Invariant**: a change is stored before it is answered. Only the times of heartbeats are not stored. So a new coordinator goes
+//! on without a rebalance.
 //!
-//! **Invariant**: each owner of a partition has a higher fence than all owners before it.
+//! **Invariant**: each owner of a partition has a higher *fence* than all owners before it. The fence is a number that each commit
+//! carries. A *cursor* (a committed offset, stored in its partition) rejects commits with a lower fence than its own.
 //!
 //! **Invariant**: no call waits in the coordinator. One that needs other members is repeated by the node that has received it.
 mod call_ids;
@@ -87,7 +88,7 @@ struct Envelope {
     reply: oneshot::Sender<Result<GroupAnswer, AttemptError>>,
 }
 
-/// The way to the coordinator's task on this node, and the calls that this node has sent to any coordinator.
+/// The channel to the coordinator's task on this node, and the calls that this node has sent to any coordinator.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Mailbox {
     task: Arc<OnceLock<mpsc::Sender<Envelope>>>,

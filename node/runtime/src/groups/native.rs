@@ -1,7 +1,8 @@
-//! The protocol of `groups.proto`, in which the coordinator assigns the partitions. Pure.
+//! Corduroy's own protocol for consumer groups (`groups.proto`), in which the coordinator assigns the partitions. No I/O.
 //!
-//! A partition moves in two steps: its owner no longer finds it in the answers to its heartbeats, and when it has let go, the next owner
-//! does. All other partitions are read meanwhile.
+//! A partition moves by a *handover*. First, the heartbeat responses to its owner stop listing it. When the owner reports that it
+//! has released the partition, the next owner gets it with a higher *fence*: a number that commits carry, so that late commits of
+//! the old owner are rejected. All other partitions are read meanwhile.
 use super::coordinator::Draft;
 use corduroy_proto::groups::{
     Assignment, GroupAnswer, Handover, HeartbeatRequest, HeartbeatResponse, Member, Ownership, Verdict,
@@ -29,7 +30,8 @@ pub(super) fn heartbeat(
 
     let topics = BTreeMap::from_iter(member.subscriptions.iter().map(|topic| (topic.topic_id, &*topic.topic)));
     if request.epoch > draft.group.fence {
-        // Either the cluster was restored, or there is a later coordinator. Then this change cannot be stored, and is not answered.
+        // The member has seen a higher fence than this coordinator. Either the cluster was restored from a backup, and the fence
+        // must catch up. Or there is a later coordinator, in which case this change cannot be stored and is not answered.
         draft.raise_fence(request.epoch);
     } else {
         take_back(draft, &member.id, &topics, request);
@@ -74,7 +76,8 @@ fn respond(draft: &Draft<'_>, member: &Member, topics: &BTreeMap<u32, &str>) -> 
     }
 }
 
-/// Hands over the partitions that a member has released, and gives it new fences for those that it has lost to a cursor.
+/// Hands over the partitions that a member has released. Also gives it a new fence for each of its partitions in which the committed
+/// offset has a higher fence, so that its commits were rejected.
 fn take_back(draft: &mut Draft<'_>, member: &str, topics: &BTreeMap<u32, &str>, request: &HeartbeatRequest) {
     let held = BTreeSet::from_iter(request.held.iter().map(|held| (&*held.topic, held.partition)));
     let fenced =
@@ -83,7 +86,8 @@ fn take_back(draft: &mut Draft<'_>, member: &str, topics: &BTreeMap<u32, &str>, 
         let key = || (topics.get(&owned.topic_id).copied().unwrap_or_default(), owned.partition);
         owned.owner == member
             && match &owned.handover {
-                // An earlier heartbeat may lack the partition because the member was yet to learn of it.
+                // Only a heartbeat sent after the member has learned of the handover counts. An earlier one may lack the partition
+                // because the member did not know yet that it owns it.
                 Some(handover) => request.epoch >= handover.since && !held.contains(&key()),
                 None => fenced.get(&key()).is_some_and(|fence| *fence > owned.fence),
             }
@@ -155,8 +159,8 @@ pub(super) fn rebalance(draft: &mut Draft<'_>) {
     group.partitions = slots.into_iter().filter_map(|slot| slot.into_ownership(&group.members, fence)).collect();
 }
 
-/// Gives each partition a target, so that no member has two more than another one that could read one of them. Among members with the
-/// same topics, it changes as few targets as possible.
+/// Gives each partition a target, so that no member has at least two partitions more than another member that could take one of
+/// them. Among members with the same topics, it changes as few targets as possible.
 fn balance(slots: &mut [Slot], readers: &BTreeMap<u32, Vec<usize>>, members: usize) {
     let mut shares: Vec<Vec<&mut Slot>> = (0..members).map(|_| Vec::new()).collect();
 

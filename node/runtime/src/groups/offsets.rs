@@ -1,4 +1,7 @@
-//! The offsets of a group: the cursors that have its name.
+//! Resets and deletes the offsets of a consumer group, and deletes unused Kafka groups.
+//!
+//! The offsets are *cursors* with the name of the group, each stored in the partition that it refers to. A cursor has a *fence*, a
+//! number that only rises, and rejects commits with a lower one.
 use super::{GroupError, Groups};
 use corduroy_log::{
     Consistency::Linearizable,
@@ -11,7 +14,7 @@ use std::{ops::Range, time::Duration};
 
 /// Calls to partitions that one operation has in flight.
 const CONCURRENT_CALLS: usize = 64;
-/// A deletion that has waited longer for other nodes must be sent again.
+/// The deletion of a group fails if it has waited longer than this for other nodes, because the group may be in use again.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 /// A classic group without members and commits is deleted after this time, as in Kafka. Tools create one at each start.
 const UNUSED_TIME: Duration = Duration::from_secs(7 * 86_400);

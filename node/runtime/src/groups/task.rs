@@ -1,8 +1,9 @@
-//! Runs the coordinator while this node leads `_groups/0`, and stores its changes there.
+//! Runs the coordinator of consumer groups while this node leads `_groups/0`, and stores its changes there.
 //!
 //! Each record is a whole group. When most of them are outdated, all groups are appended again, and the records before are trimmed.
 //!
-//! **Invariant**: each append expects the end that this coordinator knows. After any error, the groups are loaded again.
+//! **Invariant**: each append is conditional on the end offset that this coordinator knows, so an outdated coordinator cannot write.
+//! After any error, the groups are loaded again.
 use super::{
     AttemptError, Envelope, Groups, TOPIC,
     call_ids::AnsweredCalls,
@@ -22,7 +23,8 @@ use tokio::sync::mpsc;
 const MAX_CALLS: usize = 1024;
 /// How often sessions are checked.
 const TICK: Duration = Duration::from_millis(250);
-/// The time of a round counts for at most this much. A coordinator that was paused has not heard its members.
+/// One round advances the clock of sessions by at most this much. A coordinator that was paused could not receive heartbeats, so the
+/// pause must not expire its members.
 const LONGEST_ROUND: Duration = Duration::from_millis(500);
 /// Outdated records are trimmed when their size exceeds that of the current records plus this many records of the largest size.
 const OUTDATED_RECORDS: u64 = 4;
@@ -130,7 +132,8 @@ impl Running {
         Ok(Running {
             partition,
             term,
-            // The other half is for the handovers that begin when a member expires.
+            // Members may grow a group to half a record. The other half is reserved for the handovers of partitions that are added
+            // when a member expires.
             coordinator: Coordinator::new(groups, record_bytes as usize / 2),
             end,
             stored_bytes,

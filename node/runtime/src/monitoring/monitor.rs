@@ -1,4 +1,5 @@
-//! What a running node has observed, and what it needs to report it.
+//! `Monitor`, the monitoring state of a running node: metrics, diagnostics and alerts. Readiness checks, `/metrics` and the
+//! monitoring tasks share it.
 use crate::{
     engine::{calls::Services, registry::Registry},
     lifecycle::Lifecycle,

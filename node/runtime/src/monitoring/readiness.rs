@@ -25,7 +25,7 @@ impl Monitor {
             ));
         }
         if let Some(security) = &self.guard.keys {
-            // The node continues with the key that it has.
+            // A problem with the key file does not fail the check: the node continues with the key that it has loaded.
             let (Ok(detail) | Err(detail)) = security.status(SystemTime::now());
             checks.push(new_check("cluster key", true, &detail));
         }
@@ -33,7 +33,7 @@ impl Monitor {
         checks.extend(log.readiness());
         checks.extend(self.registry().check_waiting_services(log));
         for name in self.registry().enabled_services() {
-            // The service answers commands meanwhile, and a source may be created later, or never.
+            // A missing source topic does not fail the check: the service still answers commands, and the topic may never be created.
             for source in self.registry().listens(name).iter().filter(|source| log.topic(source).is_none()) {
                 let detail = format!("waiting: there is no topic named {source:?}");
                 checks.push(new_check(&format!("{name} reads {source}"), true, &detail));
@@ -62,8 +62,8 @@ fn new_check(name: &str, ok: bool, detail: &str) -> Readiness {
     Readiness { name: name.into(), ok, detail: detail.into() }
 }
 
-/// Lets the checks of partitions pass that are in their first election. A new topic would take all nodes out of a load
-/// balancer at once.
+/// Marks the checks of new partitions, which are still in their first election, as passed. Otherwise creating a topic would make all
+/// nodes unready at once.
 fn excuse_new_partitions(log: &Log, checks: &mut [Readiness]) {
     let is_new = |info: PartitionInfo| info.term <= 1 && info.end == 0 && info.role != Role::Halted;
     let new: BTreeSet<String> =

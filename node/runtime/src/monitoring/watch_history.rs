@@ -1,4 +1,5 @@
-//! Measures the growth of topics, and keeps the history of elections and backups in its file.
+//! The background task that collects data for `diagnostics`: it samples the sizes of topics, and saves the history of elections and
+//! backups to its file.
 use crate::monitoring::monitor::Monitor;
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -1,4 +1,5 @@
-//! Reloads the cluster key and the certificate of this node from their files, every two seconds and at SIGHUP.
+//! Reloads the cluster key (the secret file that all nodes share) and the TLS certificate of this node from their files, every
+//! two seconds and at SIGHUP.
 use crate::{
     monitoring::{alerts::AlertKind, monitor::Monitor},
     node::signals::reload_signal,

@@ -4,8 +4,8 @@
 //! NodeConfig::join ──▶ ports and own address ──▶ corduroy_log::join ──▶ id of the node ──▶ NodeConfig::log
 //! ```
 //!
-//! The ports stay open while the node waits for a member, so that no other process takes them. Meanwhile only the HTTP
-//! port answers, for probes.
+//! The ports stay open while the node waits for a member of the cluster to admit it, so that no other process takes them.
+//! Meanwhile only the HTTP port answers, for health checks.
 use crate::{
     api::site,
     config::{
@@ -27,7 +27,7 @@ use tokio::{
     time::sleep,
 };
 
-/// Pause before a node looks up its members again.
+/// Pause before a joining node tries again to find a route to a member of the cluster.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of nodes that choose ports on one machine. With more nodes, the ranges would overlap: 7000 + 101 = 7100 + 1.
 const MAX_NODES: u16 = 99;
@@ -110,7 +110,7 @@ pub(crate) async fn open_ports(config: &mut NodeConfig, site: &site::Site) -> Re
         error => StartError::Join(error),
     })?;
 
-    // A member gets its old id again, without asking.
+    // Log only the first join. A node that is a member already gets its old id back without contacting the cluster.
     if !joined.nodes.is_empty() && saved.is_none_or(|saved| saved.id == 0) {
         tracing::info!("{}", describe(log.cluster, &joined, &address));
     }
@@ -146,8 +146,8 @@ fn is_in_use(error: &StartError) -> bool {
     matches!(error, StartError::Listen { source, .. } if source.kind() == io::ErrorKind::AddrInUse)
 }
 
-/// Where a node may listen, in order of preference. Ports that are 0 become those of its last start. At the first start
-/// they become the default ports plus 1, 2, and so on.
+/// The sets of addresses on which a node may listen, in order of preference. A port that is configured as 0 is replaced by the
+/// port of the node's last start. At the first start it is replaced by the default port plus 1, plus 2, and so on.
 fn candidates(listen: Listen, saved: Option<&NodeAddress>) -> Vec<Listen> {
     let mut candidates: Vec<Listen> = match saved {
         Some(NodeAddress { http, grpc, peer, admin, .. }) => {
@@ -175,7 +175,8 @@ fn with_ports(mut listen: Listen, ports: [u16; 4]) -> Listen {
     listen
 }
 
-/// The host name or IP address at which other machines reach this one. Waits until the name of a member is known.
+/// The host name or IP address at which other machines reach this one. Waits until there is a route to a member, unless an
+/// address was saved at an earlier start. Empty if all ports listen on specific addresses.
 async fn own_host(listen: Listen, contacts: &[String], saved: Option<&NodeAddress>) -> String {
     let Listen { http, grpc, peer, admin } = listen;
     if ![http, grpc, peer, admin].iter().any(|address| address.ip().is_unspecified()) {

@@ -1,5 +1,8 @@
-//! Starts and stops a node. The ports are opened first, so that a port in use is found before any file is touched; then
-//! the log. In between, a new node joins its cluster. A shutdown reverses this order, within a deadline.
+//! Builds, starts and stops a node. "The program" is the application that embeds the node, and adds services and routes to it.
+//!
+//! A start first opens the ports, so that a port in use is detected before any data is touched. Then a new node joins its
+//! cluster, and finally the log is opened. A shutdown transfers leaderships, ends the servers and closes the log, within a
+//! deadline.
 #[cfg(feature = "kafka")]
 use crate::api::kafka_port::{KafkaPort, PortSettings};
 mod cluster_key;
@@ -164,8 +167,8 @@ impl Builder {
         self
     }
 
-    /// Lets `inspect` and `why` find the aggregates of a service by other names, too. `lookup` gets a name or a key, and
-    /// returns the key.
+    /// Lets the operator tools `inspect` and `why` find the aggregates of a service by other names than their keys. `lookup`
+    /// gets a name or a key, and returns the key.
     pub fn key_lookup<S: Service, F>(mut self, lookup: impl Fn(Caller<S>, String) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<String, Problem>> + Send + 'static,
@@ -196,13 +199,13 @@ impl Builder {
         self
     }
 
-    /// Sets what a method of an added gRPC service needs. `method` names both, such as `Seats/Hold`.
+    /// Sets the rights that a method of an added gRPC service needs. `method` names the service and the method, such as `Seats/Hold`.
     pub fn grpc_access(mut self, method: &'static str, access: MethodAccess) -> Self {
         self.grpc.methods.push((method, access));
         self
     }
 
-    /// For the crate `corduroy-kafka`.
+    /// Adds a port for Kafka clients. Only the crate `corduroy-kafka` calls this.
     #[cfg(feature = "kafka")]
     #[doc(hidden)]
     pub fn kafka_port(
@@ -223,8 +226,9 @@ impl Builder {
         self
     }
 
-    /// Adds consumers that store their own offsets to the command `consumers`, the console, the metrics and the warnings of
-    /// `status`. `list` returns those that run on this node. Each of these reports calls `list`, and waits for it.
+    /// Reports consumers that store their offsets outside the log. They appear in the command `consumers`, the console, the
+    /// metrics and the warnings of `status`. `list` returns the consumers that run on this node. Each report calls `list`, and
+    /// waits for it.
     pub fn consumers<F>(self, list: impl Fn(Services) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Vec<ConsumerOffset>> + Send + 'static,
@@ -290,7 +294,7 @@ impl Builder {
     /// Starts the node and runs it until the process gets SIGTERM or SIGINT. Then shuts it down. Also ends, without an
     /// error, if the node has left the cluster.
     ///
-    /// Unless the process has a global recorder of the crate `metrics`, this installs one, whose metrics `/metrics` has, too.
+    /// If the process has no global recorder for the crate `metrics`, this installs one. Its metrics appear at `/metrics`, too.
     ///
     /// # Errors
     /// As [`Builder::start`]. Also if a server or a background task fails later.
@@ -611,7 +615,7 @@ async fn run_program_task(task: BoxFuture<'static, ()>, shared: Shared) -> Resul
     }
 }
 
-/// Renews the lease on the rights of principals until the node stops.
+/// Regularly confirms with a majority that this node's access grants are current, until the node stops.
 async fn keep_lease(shared: Shared) {
     tokio::select! {
         () = shared.guard().lease.keep(|| shared.opened()) => {}

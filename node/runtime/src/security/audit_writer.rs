@@ -1,5 +1,7 @@
-//! Appends records to the audit log. The nodes write it together: each appends only where it believes the chain to end,
-//! and otherwise reads what others have appended and tries again.
+//! Appends queued records to the audit log (the topic `_audit`), a chain in which each record has the hash of the one before it.
+//!
+//! All nodes write the same chain. So each append is conditional on the end offset that this node knows. If another node was
+//! faster, this node reads the new records, computes its hashes again, and retries.
 use crate::security::audit::{AuditRecord, TOPIC, record::hash};
 use crate::security::guard::Guard;
 use bytes::Bytes;
@@ -10,7 +12,8 @@ use tokio::{
     time::{interval, sleep},
 };
 
-/// The retention of a new audit log. It has no size limit, or strangers could push records out with refused requests.
+/// The retention of a new audit log. It has no size limit: otherwise anybody could push old records out by sending requests that
+/// are refused.
 const RETENTION: Retention = Retention { age: Some(Duration::from_secs(365 * 86_400)), bytes: None };
 /// How often refusals and repeated sign-ins are written.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(60);
@@ -30,7 +33,7 @@ struct ChainEnd {
     previous: String,
 }
 
-/// What a node finds when it reads on from the end that it knows.
+/// The result of reading the chain from the last known end to its current end.
 struct ChainUpdate {
     end: ChainEnd,
     /// Value of the first record that was read. `None`: there was none.

@@ -1,4 +1,5 @@
-//! What a node needs to tell who sends a request, and to record what they do.
+//! Bundles what a node needs to authenticate and audit requests: the cluster key (the secret that all nodes share) with its TLS,
+//! the queue for the audit log, and the lease that says whether the node's copy of the access grants is current.
 use crate::{
     lifecycle::Lifecycle,
     security::{access::AccessLease, audit::AuditQueue, keys::Security},

@@ -1,4 +1,5 @@
-//! The cluster key of a running node, and its TLS.
+//! The cluster key of a running node, and its TLS. The cluster key is a secret file that all nodes share. It contains the
+//! certificate authority with which each node signs its own certificate.
 //!
 //! The file is read again every two seconds and at SIGHUP, so a replaced key takes effect without a restart. If the file
 //! cannot be used, the node keeps the content that it has, and reports an alert.

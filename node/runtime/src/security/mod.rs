@@ -1,4 +1,4 @@
-//! Who sends a request, what they may do, and the record of what they did.
+//! Authentication, authorization and the audit log. A principal is the sender of a request: a name, and rules that give it rights.
 //!
 //! Each module uses only those that are declared before it. A test checks that.
 
@@ -11,7 +11,7 @@ pub mod access;
 // The records of the audit log, and the queue in which they wait.
 pub mod audit;
 
-// All of these for one running node.
+// Bundles the key, the access lease and the audit queue of a running node.
 pub(crate) mod guard;
 
 // Finds the principal of a request by its token or its session.

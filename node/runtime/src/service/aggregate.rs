@@ -1,4 +1,5 @@
-//! The usual kind of service: each decision is about one aggregate.
+//! The trait for the usual kind of service, in which each command reads and changes one *aggregate*: the state under one key, such
+//! as an account. Each `Aggregate` also gets an implementation of the more general trait `Service`.
 use super::{At, CodecError, Contract, Decide, Head, IndexKey, Input, Refusal, Service, Sources, Storable as _};
 
 /// The rules for one aggregate, such as a seat or an account. The [module](super) has an example.
@@ -25,7 +26,8 @@ pub trait Aggregate: Contract<Reply: From<<Self as Contract>::State>> + Send + S
     /// Decides on a command, on the leader: emits events, sets timers and asks for effects.
     ///
     /// # Errors
-    /// A refusal discards all of these. A client gets it as its answer. Any other refused command becomes a dead letter.
+    /// A refusal discards these events, timers and effects. If a client sent the command, it gets the refusal as its answer. A
+    /// refused command from a source or a timer becomes a dead letter.
     fn decide(&self, state: &Self::State, command: Self::Command, cx: &mut Decide<'_, Self>) -> Result<(), Refusal>;
 
     /// Applies an event to the state, on every replica.

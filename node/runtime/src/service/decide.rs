@@ -1,4 +1,8 @@
-//! What a decision can do.
+//! `Decide`, the context that a service's `decide` function gets. It collects the results of one *input* (a command from a client,
+//! from an event of another service, or from a timer): events, replies, timers, and *effects*, which are calls to the outside.
+//!
+//! An input that cannot be processed is stored as a *dead letter*, which an operator can discard or *redrive* (execute again). Times
+//! are *log time*: the time that the leader gives a batch, which never decreases.
 use super::{
     CodecError, Effect, EventPosition, Head, Origin, Place, Refusal, Service, Storable, check_unchanged, checked,
     effect, schedule, state::State,
@@ -174,8 +178,8 @@ impl<'a, S: Service> Decide<'a, S> {
         self.place
     }
 
-    /// Whether this decision may use what is new in a [`Service::EVENT_FORMAT`]: events, and the commands of timers. It may once
-    /// all nodes of the service can read that format.
+    /// Whether this decision may use the events and timer commands that are new in this [`Service::EVENT_FORMAT`]. That is allowed
+    /// once all nodes of the service can read the format.
     ///
     /// After the first decision that got `true`, builds with an earlier format cannot run this partition any more. So ask only
     /// where you need it.
@@ -261,8 +265,8 @@ impl<'a, S: Service> Decide<'a, S> {
         self.outcome.positions.push(pb::Position { topic: topic.into(), partition, offset });
     }
 
-    /// Names the event that this decision is about, so that `why` shows it as a last step of that event's story. Only for work that
-    /// the service takes from a queue of its own: the causes of all inputs are known anyway.
+    /// Links this decision to an event, so that the command `why` lists it among the consequences of that event. Needed only for
+    /// work that the service takes from a queue of its own. For ordinary inputs, the log records the cause anyway.
     pub fn follows_from(&mut self, event: EventPosition<'_>) {
         self.outcome.follows_from = Some(event.to_stored());
     }

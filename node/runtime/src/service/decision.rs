@@ -1,4 +1,7 @@
-//! Calls [`Service::decide`], and contains its panics.
+//! Calls [`Service::decide`] for one input, catches its panics, and drops the results that must not take effect.
+//!
+//! A *refusal* is a business answer, such as insufficient credit. A *fault* means that the input cannot be processed, so it is
+//! stored for an operator as a dead letter.
 use super::{
     CodecError, CommandId, DeadLetterKind, Decide, Fault, Head, Input, Outcome, Place, Refusal, Service, encoded,
     state::State,
@@ -95,7 +98,7 @@ fn prune_outcome(
         Ok(Ok(())) if events > MAX_EVENTS => {
             Some(Fault::new(format!("{events} events for one input: at most {MAX_EVENTS} are allowed")))
         }
-        // The timer of the retry would answer no client.
+        // A retry runs as a timer, which has no client, so the waiting client would never get its answer.
         Ok(Ok(())) if has_client && outcome.retry.is_some() && outcome.fault.is_none() => {
             Some(Fault::new("a rule called `retry` for a client's command: refuse it, or defer the reply".into()))
         }

@@ -1,4 +1,6 @@
-//! Calls to the outside: their types, and the functions that carry them out. `engine/leader/effects.rs` runs the functions.
+//! *Effects*, the calls to the outside that a service asks for: their types, their retry rules, and the functions that carry them out.
+//!
+//! The log stores a pending effect as a timer that is due at its next attempt. `engine/leader/effects.rs` runs the attempts.
 use super::{Contract, Storable, Timestamp};
 use crate::telemetry::trace::TraceContext;
 use bytes::Bytes;
@@ -31,9 +33,10 @@ pub trait Effect: Storable {
     /// Names what the outside is asked to do, such as `charge 5f3a`. Effects of one aggregate have the same
     /// [idempotency key](Job::idempotency_key) exactly if they have the same id.
     ///
-    /// A restore takes the state back, so the same effect may be decided again, and others may be decided in its place. Only your
-    /// rules can tell these apart. So build the id from an id that the client has sent, or that was drawn for its request. Do not use
-    /// a counter of the state, an offset, `cx.now()` or `cx.random()` of this decision.
+    /// A restore from a backup resets the state to an earlier time. Afterwards the same effect may be decided again, or a different
+    /// one may be decided at the same position. Only the id can tell these two cases apart. So build the id from an id that the
+    /// client has sent, or that was drawn for its request. Do not use a counter of the state, an offset, `cx.now()` or `cx.random()`
+    /// of this decision.
     ///
     /// If the function ignores the key, any text will do.
     fn id(&self) -> String;
@@ -69,7 +72,7 @@ pub struct Job<E> {
     pub time: Timestamp,
     /// The W3C trace context of this attempt, if the effect belongs to a trace. Send it as the header `traceparent`.
     pub traceparent: Option<String>,
-    /// The `Services` of the node, of any world.
+    /// The `Services` of the node. The type is erased, because this module must not depend on `engine`.
     pub(crate) node: Arc<dyn Any + Send + Sync>,
 }
 

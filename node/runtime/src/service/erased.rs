@@ -60,13 +60,13 @@ pub(crate) trait AnyService: Send + Sync {
 
     // At the leader.
 
-    /// Whether clients may send this command. The error: the bytes are no command.
+    /// Whether clients may send this command. Fails if the bytes do not decode as a command.
     fn is_public(&self, command: &[u8]) -> Result<bool, Unreadable>;
 
     /// Calls the function of a source.
     fn route(&self, place: &Place, source: &pb::SourceCause, record: &NewRecord) -> Result<Routed, Unreadable>;
 
-    /// See [`call_decide`]. The error: the input has no command.
+    /// See [`call_decide`]. Fails if the command of the input does not decode.
     fn decide(&self, context: DecisionContext<'_>, input: EncodedInput<'_>) -> Result<Decision, Unreadable>;
 
     /// See [`Service::implicit_reply`].
@@ -80,7 +80,7 @@ pub(crate) trait AnyService: Send + Sync {
     /// The state before the first event.
     fn new_state(&self) -> State;
 
-    /// Applies the events of one step: all of them, or none.
+    /// Applies the events of one step (the results of one input): all of them, or none.
     fn apply_events(&self, state: &mut State, records: &[Record]) -> Result<(), UnknownEvent>;
 
     /// See [`State::replay_event`].
@@ -89,10 +89,11 @@ pub(crate) trait AnyService: Send + Sync {
     /// The keys of the aggregates that an event changes.
     fn concerns(&self, record: &Record) -> Result<Vec<String>, UnknownEvent>;
 
-    /// The encoded state of the aggregate that has this row, or none. See [`Service::seeded`].
+    /// The encoded state of an aggregate, given its stored bytes (`row`). An aggregate without a row may exist, too: see
+    /// [`Service::seeded`].
     fn aggregate(&self, state: &State, key: &str, row: Option<&[u8]>) -> Option<Bytes>;
 
-    /// The index entries of the aggregate that has this row.
+    /// The index entries of an aggregate, given its stored bytes (`row`).
     fn index(&self, state: &State, key: &str, row: &[u8]) -> Vec<IndexKey>;
 
     // Checkpoints, and states of other builds.
@@ -117,7 +118,7 @@ pub(crate) fn erase<S: Service>(service: Arc<S>) -> Arc<dyn AnyService> {
     let info = ServiceInfo {
         name: S::NAME,
         type_name: type_name::<S>(),
-        // A further index is a new version by itself.
+        // The number of indexes is part of the version, so adding an index causes a rebuild.
         index_version: match S::INDEXES.len() as u32 {
             0 => 0,
             count => count << 16 | u32::from(S::INDEX_VERSION),

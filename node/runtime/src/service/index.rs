@@ -4,8 +4,8 @@
 //!   entry = name of the index, 0, 2, value, 0, 1, key of the aggregate
 //! ```
 //!
-//! In the name and the value, 255 follows each 0. So entries are sorted by value and key, and `0, 0` and `0, 2` in the
-//! place of `0, 1` are below and above all entries with a value.
+//! A byte 0 in the name or the value is escaped as `0, 255`. So the entries of an index sort by value, and then by key. A range
+//! bound ends in `0, 0` or `0, 2` instead of `0, 1`, which sorts below or above all entries with that value.
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use corduroy_log::Timestamp;
 use std::ops::{Bound, RangeBounds};
@@ -100,7 +100,8 @@ impl IndexQuery {
         IndexQuery::range(index, value.clone()..=value)
     }
 
-    /// The aggregates with values in a range, such as `10..=20` or `..now`. One with several of them is found for each.
+    /// The aggregates with values in a range, such as `10..=20` or `..now`. An aggregate is listed once for each of its values in
+    /// the range.
     pub fn range<V: Clone + Into<IndexValue>>(index: &str, range: impl RangeBounds<V>) -> Self {
         let bound = |value: &V, end| value.clone().into().bound(index, end);
         let after = match range.start_bound() {

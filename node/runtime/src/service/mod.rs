@@ -93,8 +93,8 @@ pub(crate) fn checked(value: &impl Storable) -> Vec<u8> {
     value.to_stored_checked().unwrap_or_else(|why| panic!("{why}"))
 }
 
-/// For tests: checks that a value looks the same after it was stored, apart from the order of its elements. A node does
-/// not check this: all its replicas lose the same data, such as a skipped field, so it is better to go on.
+/// For tests: checks that a value looks the same after it was stored, apart from the order of its elements. A real node does not
+/// check this. If storing loses data, such as a skipped field, all replicas lose the same data and stay equal.
 pub(crate) fn check_unchanged<T: Storable>(value: &T) -> Result<(), CodecError> {
     if T::IS_LOSSLESS {
         return Ok(());
@@ -133,8 +133,8 @@ pub trait Service: Contract + Send + Sync + Sized {
     ///
     /// A decision can use only the aggregates of its own partition ([`Place::has`]). Any other key is a fault.
     const PARTITIONS: u32 = 1;
-    /// Whether a partition may keep aggregates under any key, such as a sum that each one has for itself. The service then
-    /// has to know where they are: commands and reads by key still go to [`partition_of`].
+    /// Whether a partition may keep aggregates under keys that belong to other partitions, such as its own copy of a sum. The
+    /// service must then track which partition has such an aggregate: commands and reads by key still go to [`partition_of`].
     const LOCAL_KEYS: bool = false;
     /// Whether an event or timer waits while there is a dead letter with its key. Commands of clients never wait. Set
     /// it to `false` if the order of inputs does not matter.
@@ -192,7 +192,8 @@ pub trait Service: Contract + Send + Sync + Sized {
         None
     }
 
-    /// Whether this build knows an event that it can decode, such as a protobuf message with an empty `oneof`.
+    /// Whether this build understands an event that it has decoded. Return `false` for a kind of event from a later build, such as a
+    /// protobuf message that decodes with an empty `oneof`.
     ///
     /// A replica that gets an unknown event, emitted by a later build, does not
     /// skip it. The node halts (`UNKNOWN_ENTRY`), and continues at the same position when it is started with a build
@@ -323,7 +324,7 @@ impl Place {
         partition_of(key, self.partitions) == self.partition
     }
 
-    /// Ends a decision that uses an aggregate of another partition, which would get a second state here.
+    /// Panics if the key belongs to another partition. Otherwise the aggregate would get a second, separate state in this one.
     #[track_caller]
     fn assert_has<S: Service>(&self, key: &str) {
         assert!(

@@ -1,4 +1,5 @@
-//! Repeating timers. Only the leader reads a schedule: it writes each next time to the log as a new timer.
+//! Repeating timers with cron schedules. Only the leader evaluates a schedule: it writes each next occurrence to the log as a new
+//! timer. That change is a *step* (`pb::Step`), the unit in which the log records the results of one input.
 use super::{Place, Service, Sources, encoded, sources::DeclaredSchedule, state::State};
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, step::Cause};
@@ -65,8 +66,8 @@ pub(crate) fn next_occurrence(timer: &pb::Timer, now: Timestamp) -> Result<Optio
     Ok(Some(step(vec![timer.id], vec![pb::Timer { id: 0, due, ..timer.clone() }])))
 }
 
-/// The step after which a partition has a timer for each schedule that this build declares, and for no other. `None`:
-/// it has them already.
+/// The step that sets a timer for each schedule that this build declares, and cancels those of schedules that it no longer declares.
+/// `None`: nothing has to change.
 pub(crate) fn set_schedules<S: Service>(
     sources: &Sources<S>,
     state: &State,

@@ -1,4 +1,5 @@
-//! Where commands come from, beside clients: the events of other services, plain topics, and schedules.
+//! The *sources* of a service, from which it gets commands other than those of clients: the events of other services, plain topics
+//! (those that belong to no service), and schedules.
 use super::{
     At, CodecError, Contract, Place, Service, Storable,
     schedule::{self, ScheduleError},

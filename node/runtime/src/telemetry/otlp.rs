@@ -105,7 +105,7 @@ impl BlockingClient {
         let tls = if is_https {
             HttpsConnectorBuilder::new().with_provider_and_native_roots(crypto)?
         } else {
-            // Without TLS, the machine need not have any authorities.
+            // Plain HTTP must also work on a machine that has no root certificates.
             HttpsConnectorBuilder::new().with_tls_config(
                 rustls::ClientConfig::builder_with_provider(crypto)
                     .with_safe_default_protocol_versions()?

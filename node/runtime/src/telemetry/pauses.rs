@@ -1,8 +1,9 @@
 //! Notices that the process has not run for a while: it was stopped, swapped out, or its virtual machine was moved.
 //!
-//! Requests wait in its sockets meanwhile. Their senders give up, and go on at other nodes. Afterwards, the deletion of a topic could hit
-//! a new one with its name, and a commit could undo later ones. No protocol says when a request was sent, so the node refuses all such
-//! requests for a moment. A sender that still waits sends its request again.
+//! Requests wait in its sockets meanwhile. Their senders give up, and continue at other nodes. Executing these old requests would do
+//! harm: the deletion of a topic could hit a new topic with the same name, and the commit of an offset could undo later commits.
+//! Requests do not say when they were sent, so the node refuses all requests of such kinds for a moment after a pause. A sender that
+//! still waits sends its request again.
 use std::{
     io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -35,7 +36,7 @@ impl Ticks {
     }
 
     fn may_have_delayed(&mut self, received: Instant, now: Instant) -> bool {
-        // A request may run before the thread that ticks.
+        // After a pause, a request may be handled before the ticking thread wakes up. So tick here, too.
         if self.last.is_some() {
             self.tick(now);
         }
@@ -59,7 +60,7 @@ impl Pauses {
         thread::Builder::new().name("pauses".to_owned()).spawn(tick).map(drop)
     }
 
-    /// Whether a request that was read at this instant may have waited through a pause, before that or since.
+    /// Whether a request that was read at `received` may have been delayed by a pause, either in its socket or after it was read.
     pub(crate) fn may_have_delayed(&self, received: Instant) -> bool {
         self.ticks().may_have_delayed(received, Instant::now())
     }

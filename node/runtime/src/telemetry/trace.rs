@@ -5,9 +5,11 @@
 //!                                                       └▶ its timers and effects ─▶ later steps, `Job::traceparent`
 //! ```
 //!
-//! The context is stored with what it belongs to, so a trace goes on after a failover. Requests, steps and attempts of effects with a
-//! context run in a span of `tracing`, which puts the trace id into log lines. With `otlp` the spans are exported, and each passes on its
-//! own id. Without it, the context of the client is passed on as it came.
+//! A *step* is one input of a service with its results. An *effect* is a call to the outside.
+//!
+//! The context is stored in the log with its command, event or timer, so a trace continues after a failover. Requests, steps and
+//! attempts of effects with a context run in a span of `tracing`, which puts the trace id into log lines. With `otlp` the spans are
+//! exported, and each passes on its own id. Without it, the context of the client is passed on as it came.
 //!
 //! **Invariant**: without a context nothing is stored and no span is made. Spans have no keys, and no content of messages.
 use bytes::Bytes;
@@ -131,7 +133,7 @@ pub(crate) struct Traced {
 }
 
 impl Traced {
-    /// Spans have the highest level, so that every log line that is written has their trace id.
+    /// The span has the level `ERROR`, so it is enabled at any log level, and every log line in it has the trace id.
     fn new(name: fmt::Arguments<'_>, kind: &str, parent: Option<TraceContext>) -> Option<Self> {
         let span = tracing::error_span!(parent: None, "corduroy", otel.name = name, otel.kind = kind, trace_id = Empty);
         let context = exported(&span, parent).or(parent)?;

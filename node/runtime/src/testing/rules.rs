@@ -1,4 +1,5 @@
-//! Unit tests for the rules of a service, in the style of *given, when, then*.
+//! Unit tests for the rules of a service (its `decide` and `evolve` functions), without a log or a cluster, in the style of *given,
+//! when, then*.
 use super::Keyed;
 use crate::{
     engine::leader::executor::retry_timer,

@@ -45,14 +45,15 @@ struct ReplicaHash {
     state_version: u32,
 }
 
-/// Without the names of the fields, because one message lists all replicas of the cluster.
+/// Prints no field names, because one message lists all replicas of the cluster.
 impl fmt::Debug for ReplicaHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&(self.node, self.end, self.hash, self.state_version), f)
     }
 }
 
-/// Bytes of changed state after which a replica writes a table. So small that every run has tables.
+/// Bytes of changed state after which a checkpoint writes a new table (its file of aggregates). It is this small so that every run
+/// tests tables.
 const CHANGES: u64 = 1 << 10;
 
 /// The services of each node, by its id.

@@ -1,4 +1,4 @@
-//! HTTP routes of activity.
+//! The HTTP route of the activity service: the counts of order events for one day.
 use super::rules::{Activity, with_number};
 use crate::dates;
 use corduroy::{
@@ -55,7 +55,7 @@ async fn of_day(activity: Caller<Activity>, Path(day): Path<String>) -> Result<R
         return Err(Problem::malformed("date", format!("invalid date {day:?}: expected a date such as 2026-11-27")));
     }
 
-    // The counters are read last, so they include at least what the lag says.
+    // Read the lag first. The counters then miss at most as many events as the lag says.
     let lag = activity.lag(&day).await?;
     let counted = activity.get(&day).await?.unwrap_or_default();
 

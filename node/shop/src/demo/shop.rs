@@ -1,4 +1,4 @@
-//! Users with credit and items with stock, created through the HTTP API.
+//! The demo's HTTP client for the shop: creates users with credit and items with stock, refills them, and sums up what is left.
 use super::stats::Stats;
 use crate::measure::audit::Amounts;
 use corduroy::cli::{Failure, HttpClient, HttpRequest, HttpResponse};

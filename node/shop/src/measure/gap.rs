@@ -1,4 +1,4 @@
-//! The longest time without an acknowledgement.
+//! Finds the longest time between two acknowledgements, which is how long clients waited during a failover.
 use std::time::{Duration, Instant};
 
 /// The longest gap between two successive `times`, of all gaps that overlap the range from `from` to `until`.

@@ -1,4 +1,6 @@
 //! Builds the notifications about orders, from events of `order`, or of `account` for a single customer.
+//!
+//! A subject is the name of a notification, such as `ORDER_PLACED_SUCCESS`. One event can have several (`order/rules/subjects.rs`).
 use super::refused_orders::RefusedOrder;
 use crate::{
     account::rules::Account,
@@ -42,7 +44,7 @@ pub(crate) struct Filter {
     pub order: Option<String>,
     /// Names of subjects. Empty: all.
     pub subjects: Vec<&'static str>,
-    /// Send only the four messages of a reservation, with their own names.
+    /// The client asked for `profile=reservation`: send only the four messages of `reservation_names`, under the names given there.
     pub reservation: bool,
 }
 

@@ -1,4 +1,6 @@
 //! `/notifications`: notifications about orders over a WebSocket.
+//!
+//! Each notification has a position: how far the client has read in each partition. A client that reconnects sends it as `after`.
 use super::{
     notification::{Filter, Notification},
     refused_orders::{RefusedOrder, RefusedOrders},
@@ -63,7 +65,7 @@ struct NotificationStream {
     filter: Filter,
     position: Position,
     partial: Option<PartialRecord>,
-    /// The last restore of the cluster.
+    /// Identifies the last restore of the cluster from a backup. Positions include it, because a restore can reuse offsets.
     restore_id: u64,
     /// Notifications about records that were read, but not sent yet.
     waiting: VecDeque<Notification>,

@@ -1,4 +1,4 @@
-//! Marks orders as delivered: a given order, or the next one that is due.
+//! HTTP routes that mark an order as delivered: a given order, or the next one that is due (the oldest confirmed order).
 //!
 //! A repeated request must deliver the same next order as the first time, although another one may be due by then. So
 //! the choice is stored before the order is marked: the command `ChooseNext` changes nothing, but its reply names the

@@ -1,4 +1,4 @@
-//! Creates an order, changes its lines, checks it out and cancels it. Also the status of its payment and stock.
+//! HTTP routes that create an order, change its lines, check it out, cancel it, and read it or the status of its payment and stock.
 use super::{
     json::{Detail, FindResponse},
     lookup,
@@ -239,7 +239,7 @@ async fn detail(orders: Caller<Order>, Path(order): Path<String>) -> Result<Resp
     Ok(Json(Detail::of(&lookup::order(&orders, "order", &order).await?)).into_response())
 }
 
-/// Answers with the status of a participant's holds in the latest checkout attempt of an order.
+/// Answers with the status of the holds (reservations) that payment or stock has for the latest checkout attempt of an order.
 async fn participant_status(
     orders: Caller<Order>,
     Path(order): Path<String>,

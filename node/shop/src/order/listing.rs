@@ -1,6 +1,7 @@
-//! Lists of orders: all of them by id, or those of a customer, of some days or with a status.
+//! HTTP routes that list orders: all of them by id, or those of a customer, of some days or with a status.
 //!
-//! Seeded orders are not stored until they change. They are computed here, and merged with the stored orders.
+//! Seeded orders, which were created in bulk, are not stored until they change. They are computed here, and merged with the stored
+//! orders. Scans also find aliases, which are skipped: keys such as `ref/17` that only point to an order.
 use super::{
     json::{Detail, Summary},
     lookup::{self, as_order, into_order},
@@ -259,8 +260,8 @@ fn index_entries(lookup: &Lookup, has_seeds: bool) -> Vec<IndexKey> {
     let seeded_status = StatusNames::of_status(Status::Open).s2;
     match lookup {
         Lookup::Customer(customer) => vec![by_customer(customer)],
-        // Only a scan by key shows which seeded orders have changed, so the index is used for their first status only
-        // if nothing was seeded.
+        // Unchanged seeded orders are not in the index, and only a scan by key shows which have changed. So if there are seeds, a search
+        // for open orders or by day must scan.
         Lookup::Status(name) if *name != seeded_status || !has_seeds => vec![of_status(name)],
         Lookup::Days(days) if !has_seeds => days.clone().map(of_day).collect(),
         Lookup::Status(_) | Lookup::Days(_) | Lookup::All => Vec::new(),

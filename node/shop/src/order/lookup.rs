@@ -1,5 +1,5 @@
-//! Finds the order that a request names. An order has an id, and a reference such as `OS000017-ORD`, which is read in
-//! upper and lower case.
+//! Finds the order that a request names by its id or by its reference, such as `OS000017-ORD` (case is ignored). A reference is resolved
+//! through an alias: a key of the order service whose state is only the id of an order.
 use super::rules::{Order, parse_ref, partition_of_ref, ref_key};
 use crate::ids;
 use corduroy::{Caller, Problem};

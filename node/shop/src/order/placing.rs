@@ -1,4 +1,5 @@
-//! Places complete orders: for items that the checkout prices, for items with prices, or for an amount.
+//! HTTP routes that place a complete order in one request: for items without prices, which the checkout looks up (`POST /orders`), for
+//! items with prices (`POST /order`), or for an amount of money (`POST /orders/value`).
 use super::{
     http::{place, send},
     json::{OrderAmounts, OrderWithTotals, Summary},

@@ -1,4 +1,4 @@
-//! The format `order-update` for webhooks.
+//! The body format `order-update` for webhooks: placed and delivered orders, as the JSON that another shop's `voucher/inbox.rs` accepts.
 use super::rules::total_of;
 use crate::{dates, money};
 use corduroy::log::Record;

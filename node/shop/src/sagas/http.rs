@@ -1,4 +1,4 @@
-//! Lists the running checkouts, and shows that of one order.
+//! HTTP routes of sagas, which are the checkouts of orders: lists the running ones, and shows the checkout of one order.
 use crate::{
     dates, ids,
     order::{

@@ -1,4 +1,6 @@
 //! HTTP routes of vouchers.
+//!
+//! A voucher is stored under its order and strategy. It is found by its code through an alias: a key that only points to the voucher.
 use super::rules::{Voucher, alias, of_customer, of_order, of_redeemed, partition_of_code};
 use crate::{dates, ids, latest, money};
 use corduroy::{axum::response::Response, http::Paging, prelude::*};

@@ -1,5 +1,5 @@
-//! The inbox: messages about orders of other systems. The signature identifies the sender, and is verified before the
-//! message is parsed.
+//! The inbox: an HTTP route on which other systems report their orders, so that these earn vouchers too. The signature identifies the
+//! sender (the issuer), and is verified before the message is parsed.
 use super::rules::{InvalidField, Voucher, facts_of_message, key};
 use crate::{config::ShopConfig, dates, ids, money, problems};
 use corduroy::{

@@ -1,4 +1,6 @@
-//! The functions of the two effects: one waits for new events, the other makes a call.
+//! Carries out the two effects (work outside of a decision) that the webhook service asks for. `read` waits for new events of a
+//! subscription, and returns a report: the offsets read and the calls to make. `call` sends the HTTP request for the first call of a
+//! group. A group is a queue of pending calls: all those with one key if the subscription is ordered, otherwise a single call.
 use super::{
     Transport, WebhookRequest, WebhookResponse,
     event_reader::{self, EventReader},
@@ -30,7 +32,7 @@ use std::{
 
 /// Maximum number of calls in a report.
 const MAX_NEW_CALLS: usize = 250;
-/// Maximum number of pending calls. While there are as many, no new events are read; they stay in their topics.
+/// Maximum number of pending calls of a subscription. At this limit no new events are read; they stay in their topics.
 const MAX_PENDING: usize = 1000;
 /// If the subscription excludes all new records, progress is reported after this number of records, or after this time.
 const MAX_UNREPORTED: u64 = 1000;
@@ -43,7 +45,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const KEPT_BODIES: usize = 4096;
 const KEPT_BYTES: usize = 8 << 10;
 
-/// What the effects on one node share. Both maps only save work.
+/// The state that the effects on one node share. Both maps are only caches.
 pub(crate) struct Functions {
     transport: Transport,
     formats: Vec<BodyFormat>,
@@ -74,7 +76,7 @@ impl Functions {
         loop {
             match self.next_report(services, &job.key).await {
                 Ok(report) => return Ok(pb::Command { command: Some(Command::Report(report)) }),
-                // Without a growing pause: a deleted topic must not delay the others.
+                // Retry here at a fixed interval, without backoff: a deleted topic must not delay the other topics of the subscription.
                 Err(error) => {
                     tracing::warn!(subscription = job.key, %error, "cannot read the events of a webhook; retrying")
                 }
@@ -91,7 +93,7 @@ impl Functions {
             let reader = kept.take().filter(|reader| reader.continues(&subscription.cursors));
             let reader = kept.insert(reader.unwrap_or_else(|| EventReader::new(log, &subscription.cursors)));
 
-            // Checked after the reader has found the topics. So it does not read a later topic from an old cursor.
+            // Check this after the reader has opened the topics. Otherwise it could read a recreated topic from a cursor of the old one.
             let mut recreated = event_reader::recreated(log, &subscription.cursors);
             if recreated.is_empty() {
                 recreated = event_reader::restored(log, &subscription);
@@ -126,7 +128,7 @@ impl Functions {
         Ok(Report::default())
     }
 
-    /// Waits a moment for an event, and returns the calls for up to `room` of those that are there.
+    /// Waits up to `POLL_INTERVAL` for an event. Returns up to `room` calls for the events that are available then.
     async fn new_calls(
         &self,
         services: &Services,
@@ -174,7 +176,7 @@ impl Functions {
 
     fn keep_body(&self, subscription: &Subscription, call: &Call, body: Body) {
         let mut bodies = lock(&self.bodies);
-        // Bodies of calls that another leader has made are never taken out.
+        // Clear the cache when it is full: if another leader makes a call, nothing else removes its body here.
         if bodies.len() == KEPT_BODIES {
             bodies.clear();
         }

@@ -1,4 +1,7 @@
 //! Reads the topics of a subscription: all partitions at once, each in order, from its cursors on.
+//!
+//! A cursor is the next offset to read in one partition. The reader reports what it has read to the webhook service, which then advances
+//! the cursors. They are replaced if a topic was deleted and created again, or if the cluster was restored from a backup.
 use crate::proto::{Cursor, Range, Subscription};
 use corduroy_log::{Log, LogError, PartitionId, Record, Timestamp, Topic, world};
 use corduroy_runtime::streams;
@@ -18,7 +21,7 @@ pub(crate) fn successor(log: &Log, name: &str, old: u32) -> Option<Topic> {
     log.topic(name).filter(|topic| old != 0 && topic.id != old)
 }
 
-/// The cursors of topics that were deleted and created again. They begin with the first record.
+/// New cursors, at offset 0, for the topics that were deleted and created again.
 pub(crate) fn recreated(log: &Log, cursors: &[Cursor]) -> Vec<Cursor> {
     let first = cursors.iter().filter(|cursor| cursor.partition == 0);
     let topics = first.filter_map(|cursor| successor(log, &cursor.topic, cursor.topic_id));
@@ -31,8 +34,8 @@ fn first_cursors(Topic { name, id, partitions, .. }: Topic) -> impl Iterator<Ite
     (0..partitions.len() as u32).map(cursor)
 }
 
-/// The cursors of a subscription that is older than the last restore of the cluster, unless they were replaced since. The
-/// old cluster may have sent events that were not restored, and new events have their offsets.
+/// New cursors for those that date from before the last restore of the cluster. Each is moved back to the restored end of its partition
+/// if it is beyond it: the old cluster may have sent events that were not restored, and new events reuse their offsets.
 pub(crate) fn restored(log: &Log, subscription: &Subscription) -> Vec<Cursor> {
     let restored_at = log.restore_times().last().map_or(0, |time| time.0);
     let set_back = |cursor: &Cursor| {
@@ -65,7 +68,7 @@ fn follow(log: &Log, at: usize, cursor: &Cursor) -> BoxStream<'static, NextRecor
     records.map(move |result| NextRecord { at, result }).boxed()
 }
 
-/// Reads the records that a subscription was not called for yet.
+/// Reads the records after the cursors of a subscription.
 pub(crate) struct EventReader {
     records: BoxStream<'static, NextRecord>,
     /// Next offset to report, for each partition.

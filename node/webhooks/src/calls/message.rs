@@ -1,4 +1,4 @@
-//! Bodies of webhook requests.
+//! Builds the body of a webhook request, as a CloudEvent or in a format that the program adds. Also applies the subscription's filter.
 use crate::{
     BodyFormat,
     proto::{Call, Subscription},

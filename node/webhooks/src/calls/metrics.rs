@@ -74,7 +74,7 @@ pub(crate) async fn consumers(services: Services) -> Vec<ConsumerOffset> {
     all
 }
 
-/// A cursor passes an event as soon as its call is pending.
+/// The lower of the cursor and the first pending call: a cursor moves past an event when its call is queued, before it is delivered.
 fn first_undelivered(cursor: &Cursor, pending: &[Call]) -> u64 {
     let source = (&cursor.topic, cursor.topic_id, cursor.partition);
     let own = pending.iter().filter(|call| (&call.topic, call.topic_id, call.partition) == source);

@@ -1,6 +1,7 @@
 //! Makes the calls of webhooks.
 //!
-//! The [rules](crate::rules) ask for effects, and the runtime carries them out at the leader of `webhook/0`.
+//! The [rules](crate::rules) do no I/O. They ask for effects (read new events, make a call), and the runtime carries these out at the
+//! leader of `webhook/0`.
 //!
 //! - `effects`: their functions. `state`, `event_reader`: what these read.
 //! - `message`: the body of a call. `transport`: sends it over HTTP. `target`: which hosts and addresses may be called.

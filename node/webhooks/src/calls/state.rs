@@ -1,5 +1,5 @@
-//! Reads subscriptions and their pending calls from this node's replica of the webhook service.
-//! That replica has applied the decision that asked for an effect.
+//! Reads subscriptions and their groups (queues of pending calls) from this node's replica of the webhook service. Stale reads are enough
+//! for an effect, because this replica has already applied the decision that asked for it.
 use crate::{
     proto::{Call, Group, Subscription, state::State},
     rules::{MAX_SUBSCRIPTIONS, Webhook, group_prefix},
@@ -10,7 +10,7 @@ use corduroy_runtime::{
     service::Consistency,
 };
 
-/// More groups than a subscription has, unless many dead letters were redriven at once.
+/// Limit of a scan for groups. A subscription has fewer, unless many dead letters were redriven at once.
 const PAGE: u32 = 10_000;
 
 /// All subscriptions, including paused ones.

@@ -1,4 +1,5 @@
-//! Checks receivers: their URLs when they are set and before every call, and their addresses before every connection.
+//! Restricts which receivers webhooks may call, against server-side request forgery. A URL is checked when it is set and before every
+//! call. The addresses of its host are checked before every connection.
 use axum::http::Uri;
 use corduroy_log::NodeAddress;
 use std::net::{IpAddr, SocketAddr};
@@ -66,13 +67,13 @@ fn fits(pattern: &str, name: &str) -> bool {
     }
 }
 
-/// Checks an address of the host of a valid URL. The owner of a host name can let it point to this machine or into its
-/// network, where services trust their neighbours. So such an address must itself be in `allowed`. The names of `nodes`
-/// are compared and not resolved: a node is not recognized under another name.
+/// Checks an address that the host of a valid URL resolves to. The owner of a host name can point it at this machine or its private
+/// network, where services trust their neighbours. So such an address must itself be in `allowed`. The host names of `nodes` are compared
+/// as text and not resolved, so a node is not recognized under another name.
 ///
 /// # Errors
-/// If the address is not allowed, or is a port of one of the `nodes` of this cluster: an event could cause the next one
-/// without end.
+/// If the address is not allowed, or is a port of one of the `nodes` of this cluster: each call could then append an event that causes
+/// another call.
 pub(crate) fn check_address(
     host: &str,
     address: SocketAddr,

@@ -1,4 +1,4 @@
-//! TLS for `https` receivers: they need a certificate of an authority that this machine or `webhook.ca_file` trusts.
+//! TLS for `https` receivers. Their certificate must come from an authority that this machine trusts or that is in `webhook.ca_file`.
 use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::CertificateDer};
 use std::sync::Arc;
 

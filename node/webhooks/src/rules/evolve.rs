@@ -1,4 +1,5 @@
-//! Applies events to subscriptions and groups.
+//! Applies events to subscriptions (webhooks) and groups. A group is a queue of pending calls, of which only the first is made. It
+//! `waits` for a retry or for its subscription to resume, and is `parked` while a dead letter blocks it.
 use super::Webhook;
 use crate::proto::{self as pb, Status, event::Event};
 use corduroy_runtime::service::{At, Contract as _};

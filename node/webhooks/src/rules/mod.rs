@@ -7,7 +7,8 @@
 //!                                       after the sixth failure: a dead letter ──redrive──▶ group, for one more call
 //! ```
 //!
-//! A failed call is a result of its effect, and the rules retry it: they can pause retries, and keep an order.
+//! A subscription is one webhook. An effect is work that the runtime does outside of a decision; its result comes back as a command. A
+//! failed call is such a result. The rules retry it, and not the runtime, so that they can pause retries and keep calls in order.
 //!
 //! Pending calls are in *groups*. A group of an ordered subscription has all pending calls with one key; any other group
 //! has a single call. Only the first call of a group is made.
@@ -38,7 +39,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// First character of the keys of groups. No subscription id begins with it.
 const GROUP: char = '~';
-/// Longer keys of events are replaced by a hash in the names of groups. Bytes.
+/// Maximum bytes of an event's key in the name of a group. A longer key is replaced by its hash.
 const MAX_KEY: usize = 200;
 
 /// Name of the timer for the next attempt of a group.
@@ -241,7 +242,8 @@ fn call(group: &str, cx: &mut Decide<'_, Webhook>) {
     cx.effect_for(subscription_of(group), MakeCall { group: group.to_owned() });
 }
 
-/// Emits the only event of this decision for a group. Asks for a call if one has become due.
+/// Emits an event for a group, and asks for a call if one has become due. Use it at most once per group in a decision: it computes the
+/// result from the state before the decision.
 fn change_group(head: &Head<'_, Webhook>, key: &str, event: Event, cx: &mut Decide<'_, Webhook>) {
     let before = find_group(head, key);
     let has_effect =

@@ -1,4 +1,5 @@
-//! Results of effects: new events, calls, retries and dead letters.
+//! Decides on the results of the two effects: a report of new events queues calls, and the result of a call leads to the next call, a
+//! retry or a dead letter. A group is a queue of pending calls, of which only the first is made. To redrive a dead letter is to retry it.
 use super::{
     RETRY_TIMER, ReadEvents, Webhook, change_group, emit, find, find_group, group_prefix, id_of, is_due,
     subscription_of,
@@ -11,8 +12,8 @@ use std::time::Duration;
 /// Maximum pause that a receiver can request with `Retry-After`.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Queues the calls for new events, and reads on. A report that does not fit the cursors is from a deleted subscription
-/// with the same id.
+/// Queues the calls for new events, and asks for the next read. A report that does not continue at the cursors is refused: it comes from
+/// a deleted subscription with the same id.
 pub(crate) fn report(
     head: &Head<'_, Webhook>,
     key: &str,

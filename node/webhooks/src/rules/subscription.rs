@@ -1,4 +1,4 @@
-//! Commands of clients: create, change, delete and test a subscription.
+//! Commands of clients: create, change, delete and test a subscription (a webhook). Its pending calls are in queues called groups.
 use super::{
     RETRY_TIMER, ReadEvents, Webhook, call, change_group, emit, find, group_prefix, is_group, subscription_of,
 };
@@ -79,8 +79,8 @@ pub(crate) fn change(
 
 /// Deletes a subscription and its pending calls. Its dead letters stay, but can only be discarded.
 ///
-/// The event lists the deleted groups. If there are too many, a timer deletes the rest. Its key is the prefix of the
-/// groups. That is no valid id, so a client cannot delete only the calls.
+/// The event lists the deleted groups. If there are too many, a timer repeats this command for the rest, with the prefix of the groups as
+/// its key. That prefix is not a valid id, so a client cannot use it to delete only the calls.
 pub(crate) fn delete(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, Webhook>) -> Result<(), Refusal> {
     let id = subscription_of(key).to_owned();
     let prefix = group_prefix(&id);

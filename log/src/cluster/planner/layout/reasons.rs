@@ -1,4 +1,4 @@
-//! Why partitions that should move have no plan.
+//! Explains to operators why the replicas of a partition do not move, although they should.
 use super::{Layout, NodeStates, Partition, is_misplaced};
 use crate::{
     cluster::{Map, TopicPlan},
@@ -35,7 +35,7 @@ impl Layout<'_> {
         }
 
         if has_target {
-            // The leader of the partition knows more.
+            // The move is planned. If it waits, the leader of the partition reports the reason.
             return None;
         }
         Some(match self.step(topic, replicas) {

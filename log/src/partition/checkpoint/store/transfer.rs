@@ -1,4 +1,7 @@
 //! Puts a snapshot together from its chunks, and writes it as a checkpoint of this node.
+//!
+//! A snapshot has up to three parts, in this order: the encoded state, a *table* (the file with the large part of a service's state), and
+//! an *archive* (the file with earlier entries that are still needed).
 use super::{Archive, FileName, Store, Table, WriteError, file, table};
 use crate::{
     content::decode_exact,
@@ -49,8 +52,8 @@ impl Store {
         self.transfers.lock().expect("no panic while it is locked")
     }
 
-    /// The temporary files of the table and of the archive that are being received. No file of this node has the index 0, which is a
-    /// membership.
+    /// The temporary files of the table and of the archive that are being received. They use the index 0, which no real table or archive
+    /// has: entry 0 is the initial membership.
     fn transfer_paths(&self, partition: PartitionId) -> [PathBuf; 2] {
         [self.table_path(partition, 0), self.archive_path(partition, 0)].map(|path| FileName::unfinished(&path))
     }
@@ -149,7 +152,7 @@ impl Store {
             archive = Some(self.read_archive_back(partition, index)?);
         }
 
-        // This node may have another table under the sender's index, but none under the index of the snapshot.
+        // The table was stored under the index of the snapshot, because this node may have a different table under the sender's index.
         state.table.iter_mut().for_each(|named| named.index = index);
         if table.as_ref().map(Table::reference) != state.table.as_ref() {
             return Err(invalid("the snapshot names another table than it has"));
@@ -171,7 +174,7 @@ impl Store {
 
     /// The error for a snapshot that cannot be used. Halts the node if the snapshot needs a later build.
     fn refuse_snapshot(&self, partition: PartitionId, error: SnapshotError) -> WriteError {
-        // The snapshot may be the only sign of a later protocol version that this node ever gets.
+        // Halt here, because this node may never see the purged entries that would show that the cluster uses a later version.
         if let Some(reason) = error.halt() {
             self.halt(reason(format!("the leader of partition {partition} has sent a snapshot; {error}")));
         }

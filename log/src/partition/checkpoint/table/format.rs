@@ -1,4 +1,6 @@
 //! The format of table files, as documented in `docs/internals/disk-format.md`. Pure.
+//!
+//! A table is an immutable file of key-value rows, sorted by key: a header, blocks of rows, an index of the blocks, and a footer.
 use super::super::file::{FileError, Owner, check_owner, damaged, read_u32, read_u64};
 use crate::id::PartitionId;
 use bytes::{Buf, Bytes};

@@ -1,5 +1,5 @@
-//! Sorted tables: files for the part of a machine's state that is too large for memory. Rows are sorted by key, in blocks with checksums,
-//! and are read on demand. The archive of a compacted log has the same format.
+//! Sorted tables: files for the part of a state machine's state that is too large for memory. Rows are sorted by key, in blocks with
+//! checksums, and are read on demand. An *archive*, which holds the entries that are kept from a purged log, has the same format.
 //!
 //! ```text
 //!   header │ block │ block │ ... │ index: length, checksum and first key of each block │ footer

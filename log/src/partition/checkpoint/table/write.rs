@@ -1,4 +1,4 @@
-//! Writes a table, and verifies it by reading it back.
+//! Writes a table (an immutable file of key-value rows, sorted by key), and verifies it by reading it back.
 use super::{
     OpenError, Owner, Table,
     format::{BLOCK, BlockIndex, Footer, header, put_row, take_row},

@@ -1,4 +1,5 @@
-//! What to do with a node whose data is damaged or lost: let a new one take its place.
+//! The advice that is printed when a node halts (stops itself) because its data is damaged or lost: the command that starts a new
+//! node in its place. `corduroy up` finds this advice in the log file of the node, and repeats it.
 use crate::{commands::up::program_name, exit::halt_name};
 use corduroy_runtime::config::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, NodeConfig, PEER_PORT};
 use std::{net::SocketAddr, path::Path};

@@ -1,4 +1,4 @@
-//! `corduroy read --group`: prints a share of the partitions, and commits what it has printed.
+//! `corduroy read --group`: joins a consumer group, prints the records of the assigned partitions, and commits their offsets.
 use super::{Reader, Sink, StartPosition};
 use crate::{commands::up::Signals, exit::Failure};
 use corduroy_client::StartAt;

@@ -1,4 +1,5 @@
-//! `corduroy status --wait`: waits until the cluster needs no attention.
+//! Lists the problems of a cluster for `corduroy status`. With `--wait`, waits until the cluster is *settled*: it has no problem, and
+//! no link between two nodes is broken.
 use super::reasons_not_ready;
 use crate::{
     commands::{

@@ -1,4 +1,4 @@
-//! What a change of a topic destroys, as sentences for the question before it.
+//! Describes which data is lost if a topic is deleted or altered. `corduroy topics` shows this text when it asks for confirmation.
 use super::retention::show_age;
 use crate::output::{count, show_size};
 use corduroy_client::{ClusterStatus, PartitionView, Retention, TopicInfo};

@@ -1,4 +1,4 @@
-//! The node processes: starts, watches and stops them.
+//! Starts, watches and stops the node processes of `corduroy up`, and explains why one has ended.
 use super::{
     folder,
     layout::{Layout, Member},
@@ -69,7 +69,7 @@ pub(super) struct NodeExit {
 }
 
 impl Children {
-    /// Starts a process for each node that belongs to the cluster. New ones can join once it runs.
+    /// Starts a process for each node that already belongs to the cluster. Nodes that still have to join are started later.
     pub(super) fn spawn(layout: &Layout) -> Result<Self, Failure> {
         let mut children = Children::default();
         for member in layout.members.iter().filter(|member| layout.id_of(member).is_some()) {

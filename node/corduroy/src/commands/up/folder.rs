@@ -1,8 +1,8 @@
 //! The data directory of `corduroy up`: its configuration file, its keys, its lock, and how `--fresh` deletes its
 //! contents.
 //!
-//! **Invariant**: nothing in a directory is changed before it is known to be one of `corduroy up` that no process uses, and
-//! only files and directories that `corduroy up` named are ever deleted.
+//! **Invariant**: a directory is changed only after a check that it belongs to `corduroy up`, and that no process uses it. Only
+//! files and directories with the names that `corduroy up` uses are ever deleted.
 //!
 //! **Invariant**: other users can neither read nor change what is in the directory: it may contain secrets, and decides
 //! which data the nodes use.
@@ -31,7 +31,7 @@ use uuid::Uuid;
 
 /// Configuration of the cluster. Its first line shows that the directory is one of `corduroy up`.
 pub(super) const FILE: &str = "cluster.toml";
-/// [`FILE`] or the credentials while they are written.
+/// Temporary name of a file while it is written, such as [`FILE`] or the credentials.
 pub(super) const NEW_FILE: &str = "cluster.toml.new";
 /// Line of [`FILE`] before the settings that its user has added. They are kept.
 pub(super) const SETTINGS: &str = "# Add settings of all nodes below this line, such as [limits]. They are kept.\n";
@@ -170,7 +170,7 @@ pub(super) fn config_of(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("node-{id}.toml"))
 }
 
-/// Says that a node has left the cluster.
+/// Marker file that exists if a node has left the cluster.
 pub(super) fn left_of(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("node-{id}.left"))
 }
@@ -254,8 +254,8 @@ fn in_use(dir: &Path) -> Failure {
     Failure::start(format!("{dir} is in use by another process: stop that cluster first, or choose another --data"))
 }
 
-/// Deletes the cluster in a directory, except for [`FILE`], which the next cluster replaces: without it, an interrupted
-/// deletion could not be repeated. Files that `corduroy up` did not write stay, and its lock file, which is held.
+/// Deletes the cluster in a directory. [`FILE`] stays until the next cluster replaces it: without it, the directory would not be
+/// recognized after an interrupted deletion. The lock file, which is held, and files that `corduroy up` did not write also stay.
 pub(super) fn delete_cluster(dir: &Path) -> io::Result<()> {
     for path in own_entries(dir)? {
         match path.is_dir() && !path.is_symlink() {

@@ -1,4 +1,4 @@
-//! The nodes of a local cluster, with their ports and directories. `cluster.toml` keeps them for the next run.
+//! The *layout* of `corduroy up`: the nodes of its cluster, with their ports and directories. `cluster.toml` keeps it for the next run.
 use super::{
     Args,
     folder::{
@@ -243,8 +243,9 @@ impl Layout {
         arguments
     }
 
-    /// The flags with which commands connect to this cluster, each after a space. `found`: the credentials file that
-    /// commands use by default. It may be for another cluster.
+    /// The flags that example commands need to connect to this cluster, each after a space. `found`: the credentials file that commands
+    /// use by default, which may be for another cluster. `flag` is the flag for the addresses, `base` their default base port, and `of`
+    /// gives the address of a node.
     pub(super) fn flags(&self, found: Option<&Path>, flag: &str, base: u16, of: impl Fn(&Member) -> String) -> String {
         let own = self.key.as_ref().map(|_| self.credentials_file());
         let credentials = match own.as_deref() {
@@ -282,7 +283,7 @@ impl Layout {
         let is_contact = |member: &&Member| member.id != own.id && self.id_of(member).is_some();
         let mut contacts: Vec<String> = self.members.iter().filter(is_contact).map(Member::peer).collect();
         if contacts.is_empty() {
-            // The only node that is left has joined long ago, and asks nobody. But the list must not be empty.
+            // This is the only node left. It has joined already, so it will not use the list, but an empty one is invalid.
             contacts.push(own.peer());
         }
 

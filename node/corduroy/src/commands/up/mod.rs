@@ -55,7 +55,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const JOIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Name of the administrator for whom `--secure` creates credentials.
 const ME: &str = "me";
-/// This repository and the projects of `corduroy new` have the profile `dist`.
+/// Notice for debug builds. It names the Cargo profile `dist`, which this repository and the projects of `corduroy new` have.
 const DEVELOPMENT_BUILD: &str = "this is a development build; for a fully optimised one, give cargo `--profile dist` (without that profile: `--release`)";
 
 /// Start a cluster on this machine, until Ctrl-C.
@@ -126,7 +126,7 @@ pub(super) struct Args {
     yes: bool,
 }
 
-/// Refuses what the nodes would refuse, before anything changes, and then prepares the directory.
+/// Checks the program and the flags as the nodes will, so that an error comes before any change. Then prepares the directory.
 fn prepare(args: &Args, app: &App) -> Result<Layout, Failure> {
     if args.kafka && !cfg!(feature = "kafka") {
         return Err(Failure::usage(crate::app::WITHOUT_KAFKA));

@@ -1,4 +1,4 @@
-//! The nodes of a cluster on this machine: the first ones, and those that join it later.
+//! Decides which nodes `corduroy up` starts: the *first* nodes, with which the cluster was created, and those that join it later.
 //!
 //! ```text
 //! DATA/cluster.toml   the first nodes, and settings of all nodes
@@ -118,8 +118,8 @@ fn common_services(saved: &SavedCluster) -> Option<Vec<String>> {
     services.clone().filter(|_| saved.nodes.iter().all(|node| node.services == *services))
 }
 
-/// Whether a first node joins the cluster like a new one, and gets another id: because it did so before, or because its
-/// data is gone although the cluster has started.
+/// Whether one of the first nodes is replaced by a node that joins with a new id. That is so if an earlier run has replaced it, or if
+/// its data is gone although the cluster has started.
 fn is_successor(dir: &Path, saved: &SavedCluster, id: u64) -> bool {
     // `corduroy up` itself has created the lock file.
     let is_empty =

@@ -109,7 +109,7 @@ struct Page {
     moves: Vec<(MoveView, FormattedDuration)>,
     /// The largest number of unread records of any consumer.
     lag: Count,
-    /// All records that were ever appended. A script turns it into a rate.
+    /// Number of records that were ever appended. A script in the page computes the append rate from it.
     appended: u64,
     /// The sum of the stages of a commit at their 99th percentiles, on the slowest node. `None`: there were no commits.
     commit_seconds: Option<f64>,

@@ -1,4 +1,4 @@
-//! The page "Consumers", and the page of one consumer, which can reset a cursor.
+//! The console page "Consumers", and the page of one consumer, which can reset its cursor (its offset, stored in the log).
 use super::{
     PageError, format,
     page_request::{FormToken, PageRequest, field},

@@ -1,4 +1,4 @@
-//! The console pages for dead letters, with buttons to retry and discard them.
+//! The console pages for dead letters (inputs that a service could not process), with buttons to retry (`redrive`) and discard them.
 use crate::api::{
     console::{FormToken, List, PageRequest, UtcTime, field},
     http::escaped,

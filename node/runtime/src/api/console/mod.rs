@@ -15,8 +15,8 @@
 //!   `sign_in_page` is for browsers that are not signed in.
 //! - `assets`: styles and scripts, which are part of the binary.
 //!
-//! **Invariant**: pages have no rules of services, and a GET changes nothing. The JSON routes get the principal of the
-//! browser, so a page cannot do more than that principal may.
+//! **Invariant**: pages contain no business logic, and a GET changes nothing. The JSON routes are called with the principal (the
+//! signed-in identity) of the browser, so a page cannot do more than that principal may.
 mod assets;
 
 mod format;
@@ -192,7 +192,7 @@ fn as_page(mut endpoint: Endpoint) -> Endpoint {
     let rights = match &endpoint.declared.access {
         Access::Undeclared => Vec::new(),
         Access::Needs(rights) => rights.clone(),
-        // No page is public. The second rule contradicts the first, so the check of the routes refuses the endpoint.
+        // No page may be public. Adding `signed_in` makes the access contradictory, so the route check at startup refuses it.
         _ => return endpoint.signed_in(),
     };
     endpoint.declared.access = Access::InHandler;
@@ -202,7 +202,7 @@ fn as_page(mut endpoint: Endpoint) -> Endpoint {
     endpoint.layer(middleware::from_fn(receive_form)).layer(middleware::map_response(add_headers))
 }
 
-/// The route `/`, for programs that do not have it: the console for browsers, and else a line of text.
+/// The route `/`, unless the program defines it. Browsers get the console, and other clients get a line of text.
 pub(crate) fn index() -> Routes {
     let home = as_page(home_page().endpoints.remove(0)).service;
     let index = async move |Extension(ReceivingNode(shared)): Extension<ReceivingNode>, mut request: Request| {

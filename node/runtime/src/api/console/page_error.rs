@@ -23,7 +23,7 @@ struct Problem {
     kind: String,
     title: String,
     detail: String,
-    /// The name of a refusal without a kind.
+    /// The name of a service's refusal, if no `ProblemKind` is registered for that name.
     reason: serde_json::Value,
 }
 
@@ -52,7 +52,7 @@ impl PageError {
         PageError { status: StatusCode::BAD_REQUEST, is_temporary: false, problem }
     }
 
-    /// Whether the route knows nothing with the requested id. `false` if there is no such route.
+    /// Whether the route exists, but found nothing with the requested id.
     pub fn is_unknown(&self) -> bool {
         self.status == StatusCode::NOT_FOUND && !self.is(ProblemKind::NOT_FOUND)
     }

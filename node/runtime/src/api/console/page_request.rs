@@ -48,8 +48,8 @@ pub struct PageRequest {
     age: AtomicU64,
 }
 
-/// The hidden field that each form with `method="post"` must have. It shows that a page of the same session has sent the
-/// form. It is displayed as HTML, which is empty if nobody signs in to the cluster.
+/// The CSRF token: a hidden field that each form with `method="post"` must have. It proves that a page of the same session has
+/// sent the form. It is displayed as an HTML input, or as nothing if the cluster runs without security.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FormToken(Option<Hash>);
 
@@ -80,7 +80,7 @@ struct Frame<'a> {
     node: Option<u64>,
     sections: Vec<Links<'a>>,
     path: &'a str,
-    /// Name of the principal. Empty: nobody signs in to this cluster. `None`: nobody is signed in.
+    /// Name of the principal. Empty: the cluster runs without security. `None`: the browser is not signed in.
     principal: Option<&'a str>,
     /// Age of the data in seconds. `None`: it is current.
     age: Option<u64>,
@@ -360,8 +360,8 @@ fn check_form_token(parts: &Parts, form: Bytes) -> Result<Bytes, Problem> {
     Ok(form)
 }
 
-/// Checks that somebody is signed in, and receives the form, before the handler of a page runs. A page tells why a
-/// request is refused.
+/// Runs before the handler of a page: checks that the sender is signed in and has these rights, receives the form, and checks
+/// its CSRF token. A refusal is shown as an HTML page.
 pub(super) async fn receive_form(
     rights: Vec<Right<'static>>,
     within: Duration,

@@ -1,4 +1,5 @@
-//! The page "States", with the aggregates of a service, and the page with the events of one.
+//! The console page "States", which lists the aggregates of a service (its entities, one per key), and the page with the events
+//! of one aggregate.
 use super::{
     format::UtcTime,
     page_request::{List, PageRequest, ROWS},

@@ -1,4 +1,4 @@
-//! The console page with the timers and effects that are due next.
+//! The console page with the timers and effects (calls from a service to the outside) that are due next.
 use crate::api::{
     console::{List, PageRequest, ROWS, format},
     operations::timers::Timer,

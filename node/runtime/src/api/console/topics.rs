@@ -229,7 +229,7 @@ pub(super) async fn append(request: PageRequest, Path(topic): Path<String>, form
     }
 }
 
-/// Leads to the records of a key, in the partition that it belongs to.
+/// Redirects to the records of a key, in the partition that the key belongs to.
 pub(super) async fn find_key(request: PageRequest, Path(topic): Path<String>) -> Response {
     let path = format!("{PATH}/{}", escaped(&topic));
     let Some(key) = request.query("key") else { return request.finish(Ok(()), &format!("{path}/0")) };

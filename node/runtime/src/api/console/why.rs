@@ -1,4 +1,5 @@
-//! The page "Why": the story of a key, as a timeline.
+//! The console page "Why": a timeline of the story of a key. The story consists of the steps in all services that concern the
+//! key, with their causes and consequences. A step is one input that a service has processed.
 use super::{format, page_request::PageRequest};
 use crate::api::{
     http::escaped,
@@ -16,7 +17,8 @@ struct Page<'a> {
     gaps: Vec<String>,
 }
 
-/// A step, and its bar from the time of its cause to its own, in percent of the time that all steps of its request took.
+/// A step with its bar in the timeline. The bar runs from the time of the step's cause to the time of the step. `begin` and
+/// `width` are percentages of the duration of the whole request.
 struct Row {
     step: StepJson,
     begin: f64,

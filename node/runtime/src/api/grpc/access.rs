@@ -1,4 +1,5 @@
-//! Checks the access of every call, before its handler runs.
+//! Authenticates every gRPC call and checks its rights, before its handler runs. A table has one entry for each method, with the
+//! rights that the principal (the sender) needs. The audit log gets each refusal with its object, such as the name of the topic.
 //!
 //! ```text
 //!   call ─▶ entry of its method ─▶ authenticate ─▶ rights of the entry ─▶ handler ─▶ Caller::require: right to a topic
@@ -46,7 +47,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status, service::Routes};
 use tonic_types::StatusExt as _;
 
-/// Time and bytes to spend on the message of a refused call.
+/// Limits for reading the message of a refused call, which is read only to name its object in the audit log.
 const OBJECT_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_REFUSED_BODY: usize = 4 << 10;
 
@@ -182,7 +183,7 @@ async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: N
         return Ok(response.map(|body| anonymous.count_response(body)));
     }
 
-    // The Log service checks each message itself, so that its streams outlast a change of other rights.
+    // The Log service checks the right for each message itself. `check_late_body` would end its streams at any change of rights.
     let is_log = call.uri.path().starts_with("/corduroy.v1.Log/");
     let body = if is_log { body } else { check_late_body(shared.guard(), &principal, body, None) };
     call.extensions.insert(audit.clone());
@@ -245,7 +246,7 @@ async fn authorize(caller: &Caller, access: MethodAccess, method: &str, body: Bo
     for &right in rights {
         if !caller.may(right) && method.starts_with("corduroy.") {
             object_of(method, body).await.inspect(|object| caller.audit.add_object(object));
-            // Never succeeds without the body, even if the right has come back meanwhile.
+            // The body is consumed, so the call must fail even if the right was granted in the meantime.
             return Err(caller.require(right).map_or_else(Status::from, |()| Status::unavailable("try again")));
         }
         caller.require(right)?;
@@ -257,8 +258,8 @@ async fn authorize(caller: &Caller, access: MethodAccess, method: &str, body: Bo
     Ok(body)
 }
 
-/// What a refused call concerns. Our own requests have that name or number in their first field. A URL is left
-/// out, because it may have a secret.
+/// Reads the object of a refused call, such as a topic name or a node id, from the first field of its message. Texts with a
+/// slash are left out, because a URL may contain a secret.
 async fn object_of(method: &str, body: Body) -> Option<String> {
     let path: &[u32] = match method {
         "corduroy.v1.Log/AppendStream" => &[2, 1],
@@ -399,7 +400,8 @@ impl Caller {
         self.begin_change(action, false).await
     }
 
-    /// As [`Caller::record`], for an action that may be needed to free a full disk, or to lock out a thief.
+    /// As [`Caller::record`], but also works while the audit queue is full. For actions that may be needed to free a full disk,
+    /// or to revoke stolen credentials.
     pub(super) async fn record_urgent(&self, action: String) -> Result<(), Status> {
         self.begin_change(action, true).await
     }

@@ -1,4 +1,5 @@
-//! The Admin service: the status of a node, topics and access.
+//! The gRPC service `Admin`, on the port for operators: node status, diagnostics, topics, removal of nodes, backups, and access
+//! grants (the tokens and rules of clients).
 use super::{access::Caller, convert, failure::Failure};
 use crate::{
     api::{entrance, shared::Shared},
@@ -98,7 +99,8 @@ impl AdminApi {
         self.log()?.find_topic(name).map_err(|error| self.status(&error))
     }
 
-    /// Updates the cluster map if it lacks a topic. So "no such topic" is final, and the client asks no other node.
+    /// Updates this node's cluster map if it lacks the topic. A later `UnknownTopic` is then definite, so the client need not
+    /// ask another node.
     async fn refresh_topic(&self, name: &str) -> Result<(), Status> {
         match entrance::find_topic(self.log()?, name).await {
             Ok(_) | Err(LogError::UnknownTopic(_)) => Ok(()),

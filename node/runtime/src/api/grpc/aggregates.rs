@@ -1,4 +1,5 @@
-//! The gRPC service `Aggregates`: commands and states, for clients that have the contract of a service.
+//! The gRPC service `Aggregates`: sends a command to an aggregate (the entity with one key in a service), or reads its state.
+//! Both travel as encoded bytes, so the client must know the contract of the service: the types of its commands and states.
 use super::{GrpcCalls, RpcReply, calls::reply};
 use crate::{
     api::http::{Call, Command, Problem, ProblemKind, ServicePartition},

@@ -1,4 +1,4 @@
-//! Many appends over one stream, in order per partition.
+//! The gRPC method `AppendStream`: many appends over one stream, in order per partition.
 //!
 //! ```text
 //! requests ─▶ reader: submit() fixes the position in the partition's order ─▶ queue of the partition ─▶ answers
@@ -39,7 +39,7 @@ use tonic::{Status, Streaming};
 const QUEUE_LENGTH: usize = 1024;
 /// Answers that may wait for the connection.
 const ANSWERS: usize = 1024;
-/// How long a stopping node still answers requests, with refusals, so that clients know that these were not appended.
+/// How long a stopping node keeps reading requests and refusing them, so that clients know that these were not appended.
 const REFUSAL_PERIOD: Duration = Duration::from_secs(1);
 
 /// How often a stream checks that its token is still valid. Each append checks its own right.

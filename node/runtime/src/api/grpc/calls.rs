@@ -1,4 +1,5 @@
-//! Gives the gRPC methods of a program a [`Caller`], and turns their results into replies.
+//! Runs the gRPC methods that the embedding program adds. Gives each a [`Caller`], with which it sends commands and queries to a
+//! service, and turns its result into a gRPC reply.
 //!
 //! ```text
 //! metadata ─▶ Caller: key, session, consistency ─┐
@@ -45,7 +46,8 @@ impl GrpcCalls {
         reply(&call, handler(Caller::new(call.clone()), request.into_inner()).await)
     }
 
-    /// As [`GrpcCalls::read`], for a method that sends commands. Its name `method` tells requests with equal messages apart.
+    /// As [`GrpcCalls::read`], for a method that sends commands. `method` is its name. It is hashed with the message, so that
+    /// reusing an idempotency key for another method is detected even if the messages are equal.
     ///
     /// # Errors
     /// As [`GrpcCalls::read`].

@@ -1,7 +1,8 @@
-//! The connections of clients, as tonic takes them.
+//! Wraps client connections for tonic, and throttles those that have not authenticated yet.
 //!
-//! The HTTP/2 server turns all bytes that it can read into calls, and 13 bytes are enough for a call. So an anonymous connection is
-//! read one frame at a time, which lets each call count its memory first. It is not read at all while its client takes no answers.
+//! The HTTP/2 server starts a call for every request that it can read, and a request can be as small as 13 bytes. So an
+//! unauthenticated connection is read one frame at a time: each call is then counted against the memory limit before the next
+//! one is read. Such a connection is not read at all while its client does not read the responses.
 use corduroy_log::world::real::{ClientConnection, ClientListener, ClientStream};
 use futures::{Stream, TryStreamExt as _};
 use std::{

@@ -46,7 +46,7 @@ fn producer_stamp(sender: &Principal, stamp: v1::ProducerStamp) -> Result<Produc
     Ok(ProducerStamp { producer: producer_id(sender, &id)?, epoch, sequence, wraps: false })
 }
 
-/// The id in the log of a producer that has chosen these 16 bytes.
+/// The producer id that the log stores. It is derived from the sender and the 16 bytes that the client has chosen.
 pub fn producer_id(sender: &Principal, chosen: &[u8]) -> Result<ProducerId, LogError> {
     match chosen.len() {
         16 => Ok(sender.producer_id(chosen)),

@@ -1,4 +1,5 @@
-//! Passes calls on to other nodes, for clients that reach only this one: through a forwarded port, or a load balancer.
+//! Forwards gRPC calls to other nodes, for clients that can reach only this one, such as through a forwarded port or a load
+//! balancer. The client names the target node in the metadata `corduroy-forward-to`.
 //!
 //! **Invariant**: a call goes only to the gRPC address of a member, at most once, and with the token of its client.
 use super::failure::Failure;
@@ -32,7 +33,7 @@ use tower::ServiceExt as _;
 
 /// Time limit for connecting to a node, and for its answer to a ping.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// HTTP/2 window of a stream in bytes. This node holds as much for a client that takes nothing.
+/// HTTP/2 window of a stream in bytes. This node buffers that much for a client that does not read its responses.
 const STREAM_WINDOW: u32 = 128 << 10;
 
 /// The metadata of a call that another node has passed on.
@@ -66,7 +67,7 @@ impl Forwarder {
     fn take_target(&self, request: &mut Request) -> Result<Option<NodeAddress>, LogError> {
         let Some(address) = request.headers_mut().remove(FORWARD_TO) else { return Ok(None) };
         let principal = request.extensions().get::<Principal>();
-        // Strangers could use up the streams to the other nodes. Any node serves the methods that they may call.
+        // Anonymous calls are not forwarded: they could use up the streams to other nodes, and any node can serve public methods.
         if self.shared.guard().is_on() && principal.is_none_or(|principal| principal.name().is_empty()) {
             return Ok(None);
         }
@@ -127,7 +128,7 @@ impl Forwarder {
     }
 }
 
-/// A status without a reason. Clients take it for a lost connection, after which the outcome is unknown.
+/// A status without `ErrorInfo`. Clients treat it like a lost connection: the outcome of the call is unknown.
 fn lost(error: &dyn Error) -> Status {
     Status::unavailable(format!("the forwarded call has failed: {error}"))
 }

@@ -1,4 +1,4 @@
-//! The Groups service: checks a heartbeat, and sends it to the coordinator.
+//! The gRPC service `Groups`: validates the heartbeat of a consumer group member, and sends it to the group's coordinator.
 use super::{access::Caller, failure::Failure};
 use crate::{
     api::{entrance, shared::Shared},

@@ -1,4 +1,5 @@
-//! The Log service: decodes requests, calls the partitions of this node, and encodes their answers.
+//! The gRPC service `Log`: appends, reads, subscriptions and cursors (consumer offsets stored in the log). It decodes requests,
+//! calls the partitions of this node, and encodes their answers. `api/entrance.rs` has the checks that all protocols share.
 use super::{
     access::Caller, append_stream, convert, failure::Failure, lookup, message_memory::ResponseMemory, message_size,
     subscribe,
@@ -63,7 +64,7 @@ impl LogApi {
         self.log()?.partition(topic, partition).map_err(|error| self.status(&error))
     }
 
-    /// Checks the offset of a reader, and returns the current restore id.
+    /// Checks that a reader's offset is still valid. Returns the id of the cluster's last restore from a backup.
     fn check_position(
         &self,
         caller: &Caller,
@@ -76,7 +77,8 @@ impl LogApi {
         checked.map(|current| current.restore_id).map_err(|error| self.refusal(&error))
     }
 
-    /// Refuses a change of a cursor that has come through another node without a stamp. The change may have waited there for any time.
+    /// Refuses a cursor change that another node has forwarded, unless it has a stamp (an id and an epoch that order the
+    /// client's calls). A forwarded change may have been delayed for any time, and without a stamp it could undo a later one.
     fn check_forwarded<T>(&self, request: &Request<T>, stamp: Option<&v1::CallStamp>) -> Result<(), Status> {
         if stamp.is_none() && request.metadata().contains_key(super::forward::FORWARDED) {
             let why =
@@ -111,7 +113,7 @@ impl LogApi {
     }
 }
 
-/// What a reader has stored with its offset. `topic_id` is 0 if it has named none.
+/// The topic id and restore id that a reader has stored with its offset. `topic_id` is 0 if the request has none.
 fn history(topic_id: u32, restore_id: Option<u64>) -> History {
     History { topic_id: Some(topic_id).filter(|id| *id != 0), restore_id }
 }
@@ -123,7 +125,7 @@ pub(super) struct RoutedAppend {
     pub(super) partition: Partition,
     pub(super) records: Vec<v1::Record>,
     pub(super) options: AppendOptions,
-    /// Counts the records towards the backlog of their sender.
+    /// Charges the decoded records to their sender's memory quota, until this is dropped.
     pub(super) memory: QuotaPermit,
 }
 

@@ -1,4 +1,4 @@
-//! Finds offsets by time, and reads records by key.
+//! Two methods of the gRPC service `Log`: `OffsetForTime` finds an offset by time, and `ReadKey` reads the records with one key.
 use super::{
     convert,
     log::{DEFAULT_PAGE, MAX_PAGE},

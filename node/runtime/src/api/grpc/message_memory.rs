@@ -1,17 +1,18 @@
-//! Limits the memory of messages that clients delay: requests that have arrived only in part, and responses that are
-//! not taken. HTTP/2 lets a client delay 1024 of each on one connection while it answers all pings.
+//! Limits the memory that slow gRPC clients hold: requests that have arrived only in part, and responses that the client does
+//! not read. With HTTP/2, a client can delay 1024 of each on one connection and still answer all pings.
 //!
 //! ```text
 //! request ──▶ RequestBody: holds memory for a message that is incomplete ──▶ handler
 //!    client ◀── bytes with their memory, until they are sent ◀── ResponseBody ◀──┘
 //! ```
 //!
-//! Without free memory, a message is refused with `RESOURCE_EXHAUSTED`, and connections are closed that have delayed
-//! one for [`DELAY`]. As long as there is memory, clients may delay messages: a consumer that pauses does the same.
+//! When memory runs out, new messages are refused with `RESOURCE_EXHAUSTED`, and connections that have delayed a message for
+//! [`DELAY`] are closed. While there is enough memory, delays are allowed, because a consumer that pauses causes them, too.
 //!
-//! A call that does not read on has a *backlog*: what HTTP/2 may have received for it, and the append that it has decoded.
+//! A separate quota, the *backlog*, covers a call whose handler has stopped reading its requests: the bytes that HTTP/2 may
+//! buffer for it, and the append that it has already decoded.
 //!
-//! Each principal gets only a share of the memory, and of the calls. Anonymous calls have a separate pool.
+//! Each principal (named client) gets only a share of the memory and of the calls. Anonymous calls have a separate pool.
 use super::{STREAM_WINDOW, failure::Failure};
 use crate::security::{
     access::{NotSignedIn, Principal, Quota, QuotaPermit},

@@ -20,7 +20,7 @@ use tonic::{Status, Streaming};
 
 /// Approximate bytes of one answer. A larger batch gets an answer of its own.
 const ANSWER_BYTES: u64 = 512 << 10;
-/// Answers that may wait for the connection, if there is enough memory. Another one may wait for a place among them.
+/// Answers that may be queued for the connection, if there is enough memory. One more may wait for room in the queue.
 const ANSWERS: usize = 4;
 /// Bytes that an encoded batch costs in addition to its content.
 const BATCH_OVERHEAD: u64 = 32;
@@ -189,7 +189,7 @@ impl SubscriptionTask {
     }
 }
 
-/// Makes a stream of the answers for one read, because each of them needs credit. Their memory is reserved at once.
+/// Turns the answers of one read into a stream, so that each waits for credit separately. Memory for all of them is reserved now.
 fn one_by_one(
     answers: Result<Vec<Answer>, LogError>,
     memory: &ResponseMemory,

@@ -1,4 +1,5 @@
-//! Access over HTTP: adds the principal to each request, and checks whether it may use the route.
+//! Access over HTTP: adds the principal (the authenticated sender, with its rules) to each request, and checks whether it may
+//! use the route.
 //!
 //! ```text
 //! request ──▶ authenticate ──▶ audit ──▶ check ──▶ handler
@@ -35,7 +36,8 @@ use blake3::Hash;
 use corduroy_log::world::real::ClientConnection;
 use std::net::SocketAddr;
 
-/// Request header of the updates of a page, and response header that makes the browser load the whole page.
+/// Headers of htmx. The first marks a request that updates a part of a console page. The second makes the browser reload the
+/// whole page.
 const UPDATE: HeaderName = HeaderName::from_static("hx-request");
 const RELOAD: HeaderName = HeaderName::from_static("hx-refresh");
 
@@ -43,7 +45,7 @@ const RELOAD: HeaderName = HeaderName::from_static("hx-refresh");
 #[derive(Clone)]
 pub(crate) struct ReceivingNode(pub(crate) Shared);
 
-/// What the forms of the session of a request must contain.
+/// The CSRF token of the request's browser session. Each form that the session submits must contain it.
 #[derive(Clone, Copy)]
 pub(crate) struct SessionFormToken(pub(crate) Hash);
 
@@ -63,8 +65,8 @@ pub(crate) async fn count_anonymous(request: Request, next: Next) -> Response {
     };
 
     if was_anonymous {
-        // Without a yield, pipelined requests would keep their thread. The yield comes before the handler, because
-        // a response counts only once it is sent.
+        // Without a yield, pipelined requests would monopolize the thread. Yield before the handler and not after it, because
+        // the memory of a response is counted only once sending begins.
         tokio::task::yield_now().await;
     }
     let response = next.run(Request::from_parts(parts, anonymous.count_request(body))).await;
@@ -182,8 +184,8 @@ pub(super) fn audit_refusal(shared: &Shared, parts: &Parts, problem: &Problem) {
     audit.finish(Outcome::Refused, problem.detail(), None);
 }
 
-/// Returns the principal of a request if it may use an endpoint with this access. A change by an operator or an
-/// administrator is in the audit log before this returns.
+/// Returns the principal of a request if it may use an endpoint with this access. If the request is a change that needs the
+/// right `operate` or `admin`, this also begins its audit record, and fails if the audit queue is full.
 pub(super) async fn check(access: &Access, parts: &mut Parts) -> Result<Principal, Problem> {
     match access {
         Access::Public => Ok(Principal::anyone()),

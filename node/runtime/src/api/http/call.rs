@@ -1,10 +1,12 @@
-//! One request to the services, over HTTP or gRPC. It keeps the positions that the request has read or written, for the
-//! session token in the response.
+//! One request to the services, over HTTP or gRPC. It sends commands and queries, and collects the positions (partition and
+//! offset) that it has read or written. The response has them as a session token, with which a later read sees at least the same
+//! data.
 //!
 //! The handlers of the node use a [`Call`] directly. The handlers of a program get it as a [`Caller`](super::Caller), which
 //! adds the types of a service and checks rights.
 //!
-//! Reads are as fresh as the client requests. Reads that are part of a change are linearizable.
+//! Reads are as fresh as the client requests. Reads that are part of a change are linearizable. The *sources* of a service are
+//! the topics and other services whose records it reads. An *aggregate* is the entity with one key in a service.
 use super::{
     consistency::{self, Freshness, ReturnedPositions},
     idempotency::{self, IdempotencyKey},
@@ -50,7 +52,7 @@ const SOURCES_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the waiting read checks the progress of the service.
 const SOURCES_POLL: Duration = Duration::from_millis(20);
 
-/// What the requests of a node share.
+/// State that all HTTP and gRPC handlers of a node share.
 pub(crate) struct HandlerState {
     pub(crate) shared: Shared,
     pub(crate) services: Services,
@@ -112,7 +114,7 @@ struct Inner {
     /// `None` for reads.
     fingerprint: Option<Fingerprint>,
     key: OnceLock<IdempotencyKey>,
-    /// A handler has extracted the call. Other responses get none of its headers.
+    /// Whether a handler has extracted the call. Only then does the response get the headers of the call.
     is_used: AtomicBool,
     progress: Mutex<Progress>,
     service_names: OnceLock<Vec<String>>,
@@ -141,7 +143,7 @@ struct Progress {
     sequences: BTreeMap<(&'static str, Sequence), u32>,
 }
 
-/// What a request counts for each service, to tell its ids apart.
+/// The counters that a request keeps for each service, so that each of its commands and new keys gets a different id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Sequence {
     Commands,
@@ -237,7 +239,7 @@ impl Call {
         self.services().log().map_err(|error| Problem::new(ProblemKind::NO_QUORUM, error.to_string()))
     }
 
-    /// The log, as the sender may use it.
+    /// Access to the log on behalf of the sender, with checks of its rights.
     pub(crate) fn entrance(&self) -> Entrance<'_> {
         Entrance { shared: &self.0.state.shared, principal: self.principal(), request: self, began: Instant::now() }
     }
@@ -335,7 +337,8 @@ impl Call {
         *count - 1
     }
 
-    /// Adds a part of the request to the hash by which a partition recognises it.
+    /// Adds a part of the request to its fingerprint: the hash with which a partition tells a retry from a different request
+    /// with the same idempotency key.
     pub(crate) fn add_to_fingerprint(&self, parts: &[&[u8]]) {
         if let Some(Fingerprint { hasher, .. }) = &self.0.fingerprint {
             let mut hasher = hasher.lock().unwrap_or_else(PoisonError::into_inner);
@@ -343,8 +346,8 @@ impl Call {
         }
     }
 
-    /// The hash for a command to the aggregate with this key. A repeated request that chooses another aggregate is
-    /// refused: its handler would take the stored reply for one of that aggregate. Never 0.
+    /// The fingerprint for a command to the aggregate with this key. Never 0. It includes the key, so that a retry whose handler
+    /// chooses another aggregate is refused. Otherwise the handler would mistake the stored reply for a reply of that aggregate.
     fn fingerprint(&self, key: &str) -> u64 {
         let of_request = self.0.fingerprint.as_ref().map_or(0, |Fingerprint { hasher, hash }| {
             *hash.get_or_init(|| hasher.lock().unwrap_or_else(PoisonError::into_inner).digest())

@@ -1,4 +1,7 @@
-//! The extractor with which the handlers of a program reach its services.
+//! [`Caller`]: the axum extractor with which the handlers of the embedding program send commands and queries to a service.
+//!
+//! An *aggregate* is the entity with one key in a service. A *contract* has the name and the message types of a service, without
+//! its logic. The *sources* of a service are the topics and other services whose records it reads.
 use super::{
     call::{Call, Command, Sequence, ServicePartition},
     idempotency,
@@ -49,7 +52,7 @@ pub struct Caller<S> {
     service: PhantomData<fn(S)>,
 }
 
-/// What the methods that return a changed caller have set.
+/// The options that `for_user`, `for_step`, `in_partition` and `unrestricted` set.
 #[derive(Clone, Debug, Default)]
 struct Scope {
     user: Option<String>,
@@ -211,8 +214,8 @@ impl<S: Contract> Caller<S> {
 
 /// Reads of events.
 impl<S: Contract> Caller<S> {
-    /// Reads events of the aggregate with this key, at ascending offsets that its state has stored ([`At::offset`]). The
-    /// result lacks those that are no longer kept, and the last ones after 4 MiB.
+    /// Reads events of the aggregate with this key. `offsets` must be ascending, and come from the aggregate's state, which has
+    /// stored them ([`At::offset`]). The result omits events that retention has deleted, and ends after 4 MiB.
     pub async fn events(&self, key: &str, offsets: Vec<u64>) -> Result<Vec<Received<S::Event>>, Problem> {
         let call = self.for_reading()?;
         let at = self.locate(key)?;

@@ -1,5 +1,6 @@
-//! The consistency of reads: `session` (the default), `linearizable` or `stale`. Routes for cacheable data have another
-//! default: [`Freshness::Nearby`].
+//! The consistency of reads: `session` (the default), `linearizable` or `stale`. A `session` read sees at least the offsets in
+//! the client's session token, which comes from an earlier response. Routes for cacheable data have another default:
+//! [`Freshness::Nearby`].
 use super::{problem::Problem, session::Session};
 use axum::http::{HeaderMap, HeaderName, request::Parts};
 use corduroy_log::Consistency;

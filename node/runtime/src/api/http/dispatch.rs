@@ -1,4 +1,6 @@
-//! The way of a request to its handler. It is the same for the routes of the node, of its console and of its program.
+//! Routes an HTTP request to its handler. The steps are the same for the built-in routes, the console, and the routes of the
+//! embedding program. The *rule* of an endpoint says who may use it. A *place* is a path, a mounted path prefix, or the
+//! fallback.
 //!
 //! ```text
 //! request ─▶ path ─▶ method ─▶ host and origin ─▶ authenticate ─▶ rule ─▶ layers of the program ─▶ handler
@@ -48,8 +50,8 @@ const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action
 pub(crate) enum Listener {
     /// The HTTP port of the node.
     Node,
-    /// A listener of the program. It accepts no sessions of the console: browsers send them to all ports of a host, so
-    /// the pages of that listener could use them.
+    /// A listener that the program has opened. It ignores the console's session cookie. Browsers send that cookie to all ports
+    /// of a host, so the pages of this listener could otherwise act with the rights of the console's user.
     Program,
     /// The pages of the console, within this process. The metrics count only the request for the page.
     Console,
@@ -204,7 +206,7 @@ impl Resource {
             };
             let accepts_session = self.listener != Listener::Program;
             let request = match access {
-                // The header `Authorization` is the program's own.
+                // On a public route of the program, the node leaves the header `Authorization` to the program.
                 Access::Public if !self.is_built_in() => request,
                 _ => access::authenticate(shared, request, accepts_session).await,
             };
@@ -354,8 +356,8 @@ async fn forward(endpoint: &Endpoint, mut request: Request) -> Response {
     response
 }
 
-/// Lets a page read a refusal if it could read an answer. A CORS layer does not see a refused request, so this asks the layer
-/// with a preflight.
+/// Adds to a refusal the CORS headers that a successful response would have, so that a page of another origin can read the
+/// error. The endpoint's CORS layer never sees a refused request, so this gets the headers by sending it a preflight.
 async fn add_cors_headers(endpoint: &Endpoint, mut parts: Parts, refusal: &mut Response) {
     let handles_preflights = endpoint.declared.method.as_ref().is_none_or(|method| method == Method::OPTIONS);
     if handles_preflights || endpoint.declared.is_built_in || !parts.headers.contains_key(header::ORIGIN) {
@@ -386,7 +388,7 @@ fn check_query(declared: &Declaration, parts: &Parts) -> Result<(), Problem> {
     }
 }
 
-/// Refuses an idempotency key that nothing would store. Its sender would believe that it can repeat the change.
+/// Refuses an idempotency key on a route that does not store keys. Otherwise the client would wrongly assume that a retry is safe.
 fn check_no_key(declared: &Declaration, parts: &Parts) -> Result<(), Problem> {
     let stores_no_keys = declared.operation.conventions == Conventions::Log && !parts.method.is_safe();
     if stores_no_keys && parts.headers.contains_key(idempotency::HEADER) {

@@ -1,5 +1,5 @@
-//! The routes that describe the others: the OpenAPI document, the same as one HTML page without external resources, and
-//! a page for each kind of problem.
+//! The routes that document the HTTP API: the OpenAPI document, the same content as one self-contained HTML page, and a page for
+//! each kind of error (RFC 9457 problem).
 use super::{
     Call, Json, Path, Routes, get, html as escaped,
     openapi::Conventions,

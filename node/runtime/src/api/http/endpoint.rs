@@ -53,7 +53,7 @@ pub struct Endpoint<S = ()> {
     pub(crate) declared: Declaration,
 }
 
-/// All that the node knows of an endpoint.
+/// The properties of an endpoint other than its handler.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Declaration {
     /// `None`: all methods.
@@ -191,8 +191,8 @@ impl<S> Endpoint<S> {
         self.access(Access::Needs(Vec::new()))
     }
 
-    /// Lets everybody use the endpoint. The node reads no credentials, so the header `Authorization` is the program's
-    /// own, and a [`Caller`](super::Caller) may do everything.
+    /// Lets everybody use the endpoint. The node reads no credentials, so the program can use the header `Authorization` for its
+    /// own purposes. A [`Caller`](super::Caller) may do everything.
     pub fn public(self) -> Self {
         self.access(Access::Public)
     }

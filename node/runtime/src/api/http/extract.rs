@@ -69,7 +69,7 @@ impl<T: DeserializeOwned, State: Send + Sync> FromRequestParts<State> for Query<
 }
 
 fn without_repetitions(query: &str) -> Result<String, Problem> {
-    // Otherwise two different values would become the same text.
+    // Invalid UTF-8 would be decoded lossily, so two different values could become the same text.
     if percent_decode_str(query).decode_utf8().is_err() {
         return Err(Problem::malformed("query", "expected percent-encoded UTF-8"));
     }
@@ -149,8 +149,8 @@ impl<T: Serialize> IntoResponse for Json<T> {
     }
 }
 
-/// Accepts any `Content-Type`, as `curl -d` needs it. But not from a page of another origin: browsers send other types
-/// than JSON without a CORS preflight.
+/// Accepts any `Content-Type`, so that `curl -d` works. A request from a page of another origin must declare JSON, because
+/// browsers send some other types without a CORS preflight.
 async fn read_json_body(request: Request) -> Result<RawBody, Problem> {
     if origin::is_cross_origin(&request, false) {
         let media = request.headers().get(header::CONTENT_TYPE).and_then(|media| media.to_str().ok());

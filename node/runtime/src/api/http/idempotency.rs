@@ -34,7 +34,7 @@ impl IdempotencyKey {
         if values.next().is_some() {
             return Err(Problem::malformed("Idempotency-Key", "expected one value, got several"));
         }
-        // The line feed is an invalid character, so a header that is not a text is refused like one.
+        // A value that is not text is replaced by a line feed, which `parse` refuses with the usual error.
         IdempotencyKey::parse(value.to_str().unwrap_or("\n")).map(Some)
     }
 
@@ -74,7 +74,8 @@ pub(crate) fn text_of(id: CommandId) -> String {
 
 /// The key of a new aggregate. `first`: the id of the request's first command. `number` counts the keys of the request.
 pub(crate) fn new_key(first: CommandId, number: u32) -> String {
-    // In a UUIDv7 these bytes are the time. Keys in the order of time keep lists sorted, and new states close together.
+    // Keep the first six bytes, which are the time in a UUIDv7. Then keys sort by creation time, and new states are stored close
+    // together.
     let mut key = derived_id(first, &format!("key {number}"));
     key.0[..6].copy_from_slice(&first.0[..6]);
     text_of(key)

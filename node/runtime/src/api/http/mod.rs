@@ -1,5 +1,5 @@
-//! HTTP for a program and for the node itself: [`Routes`], their [`Endpoint`]s, and the [`Caller`] with which a handler
-//! reaches a service. Handlers are those of [axum](https://docs.rs/axum/0.8).
+//! The HTTP framework, for the node itself and for the program that embeds it: [`Routes`], their [`Endpoint`]s, and the
+//! [`Caller`] with which a handler reaches a service. Handlers are those of [axum](https://docs.rs/axum/0.8).
 //!
 //! ```text
 //! GET /livez          200 while the process can answer
@@ -115,8 +115,9 @@ pub(crate) async fn serve(listener: TcpListener, shared: Shared, router: Router)
     server::serve(listener, router, HEADER_TIMEOUT, async move { shared.stopping().await }).await;
 }
 
-/// Refuses a change that has waited behind other requests of its connection: its sender may have continued at another node.
-/// Closes the connection, because later requests have waited in the socket, and would seem to be new.
+/// Refuses a change under `/_corduroy/` that has waited too long behind other requests of its connection. Its sender may have
+/// timed out and sent newer changes to another node, which this one could undo. Also closes the connection: further requests may
+/// have waited in the socket, and their age cannot be measured.
 async fn refuse_delayed(request: Request, next: middleware::Next) -> Response {
     let path = request.uri().path();
     let is_change = !request.method().is_safe() && path.starts_with("/_corduroy/");

@@ -18,7 +18,8 @@ pub fn id<'a>(path: &str, text: &'a str) -> Result<&'a str, Problem> {
     Err(Problem::malformed(path, "an id has 1 to 64 characters of A-Z a-z 0-9 . _ ~ -"))
 }
 
-/// Checks an optional filter by name. Case is ignored. A misspelled name would find nothing.
+/// Checks that an optional filter is one of the allowed names, ignoring case. Otherwise a misspelled name would silently match
+/// nothing.
 pub fn one_of(path: &str, name: Option<&str>, allowed: &[&str]) -> Result<(), Problem> {
     if name.is_none_or(|name| allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(name))) {
         return Ok(());

@@ -69,11 +69,11 @@ pub(crate) enum Conventions {
     /// The conventions of requests to services: `consistency`, idempotency keys and session tokens.
     #[default]
     Services,
-    /// The same without idempotency keys and session tokens.
+    /// The conventions of requests to the log: `consistency`, but no idempotency keys or session tokens.
     Log,
-    /// None, as for health checks.
+    /// No common parameters or problems, as for health checks.
     Probe,
-    /// The document does not have the endpoint. It is for browsers.
+    /// The endpoint is for browsers, and is left out of the document.
     Hidden,
 }
 
@@ -83,7 +83,7 @@ pub(super) struct RequestBody {
     pub(super) is_required: bool,
 }
 
-/// A response that is no problem.
+/// A response whose body is not a problem (RFC 9457), usually a success.
 #[derive(Clone, Debug)]
 pub(super) struct Success {
     pub(super) status: StatusCode,
@@ -130,7 +130,7 @@ fn without_null(mut schema: Value) -> Value {
 #[derive(Default)]
 pub(crate) struct Document {
     pub(super) json: Value,
-    /// Held by the request that gets the document next.
+    /// Makes requests for the document wait in line, which limits their rate.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 
@@ -162,7 +162,7 @@ impl Document {
     }
 }
 
-/// Refuses a description that would be wrong without anybody noticing.
+/// Refuses a description that names an unknown problem, or whose example is not JSON.
 fn check(operation: &Operation, kinds: &ProblemKinds, route: &str) -> Result<(), ConfigError> {
     if let Some(name) = operation.problems.iter().find(|name| kinds.find(name).is_none()) {
         return Err(ConfigError::Http(format!(
@@ -178,9 +178,9 @@ fn check(operation: &Operation, kinds: &ProblemKinds, route: &str) -> Result<(),
 struct DocumentBuilder<'k> {
     json: Value,
     kinds: &'k ProblemKinds,
-    /// The types as they are read.
+    /// Generates the schemas of types as they are deserialized from requests.
     inputs: SchemaGenerator,
-    /// The types as they are written.
+    /// Generates the schemas of types as they are serialized in responses.
     outputs: SchemaGenerator,
 }
 
@@ -262,7 +262,7 @@ impl<'k> DocumentBuilder<'k> {
             all.push(parameter("header", "Corduroy-Session", description, any_text()));
         }
 
-        // A description of the program replaces a common one.
+        // If the program describes a parameter that is also a common one, keep the program's description.
         let mut seen = BTreeSet::new();
         all.retain(|parameter| seen.insert(format!("{} {}", parameter["in"], parameter["name"])));
         all

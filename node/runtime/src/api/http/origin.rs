@@ -28,8 +28,8 @@ pub(crate) fn names(config: &NodeConfig) -> Vec<String> {
 
 /// Checks the host and the origin of a request for an endpoint.
 pub(super) fn check(state: &HandlerState, declared: &Declaration, request: &Request) -> Result<(), Problem> {
-    // With a cluster key, a page under a foreign host name has neither a token nor a session. So the routes of the program
-    // can be public under any name.
+    // With a cluster key, a page under a foreign host name has neither a token nor a session, so it reaches only public routes.
+    // The routes of the program can therefore be served under any host name.
     if declared.is_built_in || !state.shared.guard().is_on() {
         check_host(&state.host_names, request)?;
     }
@@ -79,8 +79,8 @@ fn is_own(target: &str, names: &[String]) -> bool {
     !host.is_empty() && (is_address || is_local || names.contains(&host))
 }
 
-/// Whether a page of another origin sent the request. Every browser says so for requests that change something, and
-/// other clients send neither header.
+/// Whether a page of another origin sent the request. Every browser sends `Sec-Fetch-Site` or `Origin` with requests that change
+/// something. Other clients send neither header.
 fn is_foreign(headers: &HeaderMap, target: Option<&str>) -> bool {
     let value_of = |name: &HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     match (value_of(&FETCH_SITE), value_of(&header::ORIGIN)) {

@@ -1,4 +1,5 @@
-//! HTTP errors as problem details (RFC 9457).
+//! HTTP errors as problem details (RFC 9457), and the conversions from errors of the log and from refusals (the named errors
+//! with which a service rejects a command).
 //!
 //! - `kinds`: the list of all problems.
 mod kinds;
@@ -42,7 +43,7 @@ pub struct Problem(Box<Inner>);
 #[derive(Clone, Debug)]
 struct Inner {
     name: String,
-    /// A kind that the program has added is set only by [`Problem::with_kinds`].
+    /// For a kind that the program defines, this is a default until [`Problem::with_kinds`] looks the name up.
     kind: ProblemKind,
     detail: String,
     instance: Option<String>,
@@ -93,7 +94,7 @@ impl Problem {
         }))
     }
 
-    /// A problem with a name that may have no kind. Then it has the kind `default`, and the name as its `reason`.
+    /// Creates a problem by name. If no kind has this name, the problem gets the kind `default`, and the name as its `reason`.
     fn named(name: &str, default: ProblemKind, detail: impl Into<String>) -> Self {
         let mut problem = Problem::new(ProblemKinds::default().find(name).unwrap_or(default), detail);
         name.clone_into(&mut problem.0.name);
@@ -123,7 +124,7 @@ impl Problem {
         Problem::new(kind, detail).with("errors", json!([{ "path": path, "reason": reason }]))
     }
 
-    /// Nothing of the type `what` has this id: status 404. Its name is `unknown-` and `what`.
+    /// Status 404: there is no `what` with this id. The name of the problem is `unknown-{what}`, such as `unknown-topic`.
     pub fn unknown(what: &str, id: &str) -> Self {
         Problem::named(&format!("unknown-{what}"), ProblemKind::NOT_FOUND, format!("{what} {id} does not exist"))
             .with("id", id)
@@ -190,7 +191,7 @@ impl Problem {
         problem.with("partition", partition)
     }
 
-    /// Adds a field. `Value` is appended to a name that every problem has, such as `status`.
+    /// Adds a field. If its name is that of a standard field, it gets the suffix `Value`: `status` becomes `statusValue`.
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         let suffix = if FIELDS.contains(&name) { "Value" } else { "" };
         self.0.extras.insert(format!("{name}{suffix}"), value.into());
@@ -203,8 +204,8 @@ impl Problem {
         self
     }
 
-    /// Renames fields in the errors: a path that starts with `service`, the name in the service, then starts with
-    /// `request`, the name in the HTTP request.
+    /// Translates field names in `errors` from those of the service to those of the HTTP request: replaces the prefix `service`
+    /// of a path by `request`.
     pub fn with_renamed_path(mut self, service: &str, request: &str) -> Self {
         let errors = self.0.extras.get_mut("errors").and_then(Value::as_array_mut);
         let paths = errors.into_iter().flatten().filter_map(|error| error.get_mut("path"));
@@ -218,7 +219,7 @@ impl Problem {
         self
     }
 
-    /// The problem of a request of which other parts may have been executed.
+    /// For a request of which other commands may have taken effect: turns a problem that promises "no effect" into `outcome-unknown`.
     pub(crate) fn executed_in_part(mut self) -> Self {
         let without_effect =
             [ProblemKind::RATE_LIMITED, ProblemKind::OVERLOADED, ProblemKind::NO_QUORUM, ProblemKind::DISK_FULL];

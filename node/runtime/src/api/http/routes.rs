@@ -1,4 +1,4 @@
-//! The list of the routes of a program, or of the node.
+//! [`Routes`]: the list in which the node, or the program that embeds it, declares its HTTP paths and their endpoints.
 use super::{
     consistency::Freshness,
     endpoint::{Access, Declaration, Endpoint, Middleware},
@@ -186,7 +186,7 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
         Routes { routes: routes.collect(), aliases: self.aliases }
     }
 
-    /// The paths that stand for this one.
+    /// The aliases of a path.
     pub(crate) fn aliases_of<'r>(&'r self, path: &'r str) -> impl Iterator<Item = &'r str> {
         self.aliases.iter().filter(move |alias| alias.path == path).map(|alias| alias.alias.as_str())
     }

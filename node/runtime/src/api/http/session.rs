@@ -1,4 +1,5 @@
-//! Session tokens in HTTP headers.
+//! Reads and writes the header `Corduroy-Session`. Its session token has the offsets that a client has seen, so that a later
+//! read sees at least these. It is unrelated to the sign-in session of a browser.
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 pub(crate) use corduroy_proto::session::Session;
 

@@ -1,4 +1,4 @@
-//! The routes of a listener, by path, after their check.
+//! The routes of a listener, grouped by place (a path, a mounted path prefix, or the fallback), and checked for conflicts.
 //!
 //! **Invariant**: axum accepts all paths of a [`RouteTable`]. An invalid path would make axum panic.
 use super::{
@@ -9,7 +9,7 @@ use crate::{config::ConfigError, security::access::Right};
 use axum::http::Method;
 use std::collections::BTreeMap;
 
-/// The first segment of all paths that belong to the node, except for those that other programs expect elsewhere.
+/// The first segment of the node's own paths. Exceptions are paths that other tools expect, such as `/metrics` and `/livez`.
 const PREFIX: &str = "/_corduroy";
 
 /// The endpoints of each place. No two of them are for the same requests.
@@ -95,7 +95,7 @@ impl RouteTable {
         self.0.iter().flat_map(|(place, endpoints)| endpoints.iter().map(move |endpoint| (place, endpoint)))
     }
 
-    /// What may be a mistake of the program: routes without a rule, and rights for other names than those of its services.
+    /// Warns of likely mistakes: routes without an access rule, and rights that name something other than a service of the program.
     pub(crate) fn warnings(&self, services: &[&str]) -> Vec<String> {
         let mut warnings = Vec::new();
         for (place, endpoint) in self.endpoints() {

@@ -1,4 +1,5 @@
-//! Dead letters: inputs that a service could not process. Operators retry (`redrive`) or discard them.
+//! HTTP routes for dead letters: inputs that a service could not process. Operators retry (`redrive`) or discard them; either
+//! one *settles* the dead letter. Until then, later events and timers with the same key are blocked (`parked`).
 //!
 //! The id of a dead letter contains its partition: `billing-2-17` is number 17 of `billing/2`.
 use super::partitions_of;

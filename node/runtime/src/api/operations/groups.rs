@@ -1,4 +1,4 @@
-//! `/_corduroy/groups`: consumer groups with their members and their lag.
+//! `/_corduroy/groups`: lists consumer groups, shows their members and lag, resets their offsets, and deletes them.
 use crate::{
     api::{
         entrance,

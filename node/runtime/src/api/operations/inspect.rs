@@ -1,5 +1,6 @@
-//! Shows the state of an aggregate at a point in time, and the events behind it. Both are computed from the log, with
-//! the `evolve` function of the service.
+//! `/_corduroy/inspect`: shows the state of an aggregate (the entity with one key in a service) at a point in time, and the
+//! events behind it. The state is computed by replaying the log through `evolve`, the service's function from a state and an
+//! event to the next state.
 use super::dead_letters as letters;
 use crate::{
     api::http::{Call, Json, Path, Problem, ProblemKind, Query, Routes, ServicePartition, get, idempotency, time},

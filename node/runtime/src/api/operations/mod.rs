@@ -3,6 +3,7 @@
 //! - `dead_letters` and `timers` of all services.
 //! - `states`: the current states of a service. `inspect`: one aggregate at a point in time.
 //! - `why`: the steps of a request in all services.
+//! - `groups`: consumer groups.
 mod dead_letters;
 pub(crate) mod groups;
 mod inspect;

@@ -1,4 +1,4 @@
-//! Lists the current states of the aggregates of a service.
+//! `/_corduroy/states`: lists the current states of the aggregates of a service (its entities, one per key).
 use crate::{
     api::http::{Access, Call, Paging, Path, Problem, ProblemKind, Query, Routes, get},
     engine::calls::Selection,

@@ -1,4 +1,5 @@
-//! Lists the pending timers and effects of all services.
+//! `/_corduroy/timers`: lists the pending timers and effects of all services. A timer is an input that a service has scheduled
+//! for itself. An effect is a call to the outside; it is stored as a timer that is due at its next attempt.
 use super::partitions_of;
 use crate::{
     api::http::{Call, Json, Limit, Problem, Query, Routes, ServicePartition, get, time},
@@ -74,7 +75,7 @@ async fn list(
 }
 
 impl Timer {
-    /// `is_held`: the cluster is held, so no effect runs.
+    /// `is_held`: the cluster was restored from a backup and is not resumed yet, so no effect runs.
     fn new(call: &Call, at: ServicePartition<'_>, timer: pb::Timer, is_held: bool) -> Self {
         let command = match &timer.effect {
             Some(effect) => Content::of_effect(&effect.name, &timer.command),

@@ -1,4 +1,6 @@
-//! Shows the story of a key as JSON.
+//! `/_corduroy/why/{key}`: shows the story of an aggregate key, an idempotency key or a trace as JSON. The story consists of the
+//! steps in all services that concern the key, with their causes and consequences. A step is one input that a service has
+//! processed, with its results. `monitoring/story` does the search.
 use super::{dead_letters::id_of, inspect::cause_text};
 use crate::{
     api::http::{Call, Json, Path, Problem, Query, Routes, ServicePartition, get, time},

@@ -30,8 +30,8 @@ pub(crate) struct Page {
 }
 
 impl PageQuery<'_> {
-    /// Reads a page at existing offsets, also of a partition that this node holds no replica of. A search for a key
-    /// uses the key index if this node has one.
+    /// Reads a page within `offsets`, which must exist. Also works if this node has no replica of the partition. A search for a
+    /// key uses the key index if this node has one.
     pub(crate) async fn read(&self, log: &Log, offsets: Range<u64>) -> Result<Page, LogError> {
         if let Some(key) = self.key
             && let Ok(here) = log.partition(self.topic, self.partition)

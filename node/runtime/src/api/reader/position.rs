@@ -1,6 +1,8 @@
-//! The position of a client in the partitions of a topic, as text: `17` for a single partition, `0:17,1:20` for
-//! several. In a cluster that was restored, clients get it with the id of the restore: `0:17,1:20_1798273711000000`.
-//! A partition whose end was unknown when the client began has that time in place of an offset: `0:17,1:t1798273711000000`.
+//! The position of a client in a topic, as text: the last offset that it has received in each partition. That is `17` for a
+//! single partition, and `0:17,1:20` for several.
+//!
+//! If the cluster was restored from a backup, the id of the restore is appended: `0:17,1:20_1798273711000000`. If the end of a
+//! partition was unknown when the client began, the time at which it began replaces the offset: `0:17,1:t1798273711000000`.
 use corduroy_log::Timestamp;
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
@@ -16,7 +18,7 @@ pub struct Position(BTreeMap<u32, PartitionPosition>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PartitionPosition {
     After(u64),
-    /// Before the first record with this time, or a later one.
+    /// Before the first record whose log time is this time or later.
     Since(Timestamp),
 }
 

@@ -1,4 +1,4 @@
-//! Everything on the HTTP port of a node: its own routes, its console, and the routes of its program.
+//! Assembles the HTTP port of a node from the built-in routes, the web console, and the routes of the embedding program.
 //!
 //! - `probes`: health checks, metrics and errors, which need no log. `sign_in` signs browsers in. `cluster` shows nodes
 //!   and leaders.

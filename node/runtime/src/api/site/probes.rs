@@ -57,7 +57,7 @@ pub(super) async fn live() -> &'static str {
     "ok\n"
 }
 
-/// Handles `GET /liveness`: the same in JSON.
+/// Handles `GET /_corduroy/liveness`: as `/livez`, in JSON.
 pub(super) async fn liveness() -> Json<Value> {
     Json(json!({ "app": program::name(), "status": "UP" }))
 }
@@ -82,7 +82,7 @@ async fn ready(
     (status, text)
 }
 
-/// Handles `GET /readiness`: the same in JSON, always with all checks.
+/// Handles `GET /_corduroy/readiness`: as `/readyz`, in JSON and always with all checks.
 async fn readiness(
     Extension(ReceivingNode(shared)): Extension<ReceivingNode>,
     principal: Option<Extension<Principal>>,

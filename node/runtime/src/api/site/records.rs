@@ -1,4 +1,7 @@
-//! The log over HTTP: appends, reads and cursors. Any node answers.
+//! The log over HTTP: appends, reads and cursors (consumer offsets stored in the log). Any node answers.
+//!
+//! Each page of records has a `restoreId`, which identifies the topic and the cluster's last restore from a backup. A client
+//! sends it back with its offset, so that the node can refuse an offset that now refers to other records.
 use crate::{
     api::{
         entrance::{AddressedRecord, AppendFailure, CurrentHistory, CursorChange, CursorPath, History, RecordPosition},

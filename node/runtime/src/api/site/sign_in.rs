@@ -1,7 +1,8 @@
 //! Signs browsers in and out.
 //!
-//! A person signs in with a token, or with the link that `corduroy console` prints. The link has a code in its
-//! fragment, which browsers do not send, so the code is in no log. The page reads the code from the fragment.
+//! A person signs in with a token, or with the link that `corduroy console` prints. The link has a one-time code in its URL
+//! fragment. Browsers do not send fragments, so the code appears in no access log. A script of the sign-in page reads the code
+//! and posts it.
 use crate::{
     api::{
         console,
@@ -53,7 +54,7 @@ struct Codes(Arc<Mutex<Vec<Code>>>);
 struct Code {
     hash: Hash,
     principal: String,
-    /// The code stands for this token, and is valid only while the token is. `None`: nobody signs in to this cluster.
+    /// The code stands for this token, and is valid only while the token is. `None`: the cluster runs without security.
     token: Option<Token>,
     created: Instant,
 }
@@ -129,7 +130,8 @@ async fn authenticate_form(shared: &Shared, codes: &Codes, form: &[u8]) -> Resul
     };
 
     let principal = authenticate_token(shared.guard(), token.as_deref()).await?;
-    // A session ends with the current token of its name, so it would outlast a token that was replaced.
+    // A replaced token can stay valid for a while. But a session is bound to the principal's current token, so it would outlive
+    // the old one.
     if shared.opened().is_some_and(|log| principal.is_replaced(log)) {
         return Err(Problem::new(ProblemKind::NOT_SIGNED_IN, "this token was renewed: sign in with the new one"));
     }

@@ -1,4 +1,5 @@
-//! `/_corduroy/topics`: topics, and the reset of a cursor in all their partitions.
+//! `/_corduroy/topics`: lists, creates and deletes topics, shows the offsets of their partitions, and resets a cursor (a
+//! consumer's offset, stored in the log) in all partitions of a topic.
 use super::cluster::{AdminConnection, unreachable};
 use crate::{
     api::{

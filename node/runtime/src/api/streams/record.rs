@@ -1,4 +1,4 @@
-//! A record as JSON, for event streams, pages and webhooks.
+//! Converts records to JSON, for event streams, pages and webhooks, and parses the JSON of records to append.
 //!
 //! **Invariant**: different records have different JSON, and no record makes the JSON around it unreadable.
 use crate::{api::http::time, service::Decoder, telemetry::trace::TraceContext};
@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
 
-/// Levels of nesting that are left to the document around a record, of the 128 that `serde_json` reads.
+/// `serde_json` parses at most 128 levels of nesting. This many of them are reserved for the document around a record.
 const OUTER_LEVELS: usize = 28;
 
 /// The W3C header `traceparent` of a record, if it has a valid one.
@@ -136,7 +136,7 @@ impl<'r> RecordJson<'r> {
                 (Some(name), Some(data.to_string()), decoder.knows_all_of(&record.value))
             }
             RecordContent::Json(text) => {
-                // An event stream would change line ends. In JSON they are only white space.
+                // Server-sent events do not preserve line breaks. In JSON these are only white space, so they can become spaces.
                 let line = text.trim().replace(['\r', '\n'], " ");
                 let is_complete = line == text;
                 (None, Some(line), is_complete)

@@ -1,4 +1,7 @@
 //! `/_corduroy/streams/{topic}`: the records of a topic as server-sent events.
+//!
+//! The id of an event has the client's position (its last offset in each partition), the id of the topic and, if the cluster was
+//! restored from a backup, the id of that restore. A client resumes by sending it as `Last-Event-ID`.
 use super::{node_stopping, record::RecordJson};
 use crate::api::reader::{
     follow,
@@ -208,7 +211,8 @@ fn parse_position(field: &str, text: &str, only: Option<u32>, partitions: &[u32]
     Position::parse(text, only).filter(|position| position.is_within(partitions)).ok_or_else(malformed)
 }
 
-/// Refuses a position after records that a restore has lost. The client would miss the new records at their offsets.
+/// Refuses a position that lies after records which a restore from a backup has lost. New records reuse those offsets, and the
+/// client would miss them.
 pub fn check_not_lost(
     log: &Log,
     topic: &str,
@@ -245,7 +249,7 @@ async fn check_next_offset(log: &Log, topic: &str, partition: u32, next: u64, fi
         return Ok(());
     }
 
-    // Perhaps this replica only lags. Without a majority that is unknown, and the client waits.
+    // This replica may only be lagging, so ask a majority. If none answers, accept the offset and let the client wait.
     match log.offsets(topic, partition, Consistency::Linearizable).await {
         Ok(Range { end, .. }) if next > end => {
             let why = format!("offset {next} is past the end of {topic}/{partition}, which is {end}");
@@ -255,7 +259,8 @@ async fn check_next_offset(log: &Log, topic: &str, partition: u32, next: u64, fi
     }
 }
 
-/// The position after the last records of partitions. A partition that is down gets the present time. Fails if all are down.
+/// The position at the ends of these partitions. For a partition that is down, it has the current time in place of an offset.
+/// Fails if all partitions are down.
 pub async fn ends(log: &Log, topic: &str, partitions: &[u32]) -> Result<Position, Problem> {
     let now = log.env().clock.now();
     let offsets = offsets_of_each(log, topic, partitions, Consistency::Stale).await;

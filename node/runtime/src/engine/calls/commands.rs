@@ -1,4 +1,5 @@
-//! Sends commands to the leader of a partition.
+//! Sends commands to the leader of a service's partition, and retries them across changes of the leader. All attempts carry the same
+//! idempotency key, so a command takes effect once.
 use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
 use crate::{
     config::ServiceConfig,
@@ -27,7 +28,8 @@ pub struct CommandOptions {
     pub id: CommandId,
     /// The client supplied the idempotency key, so it is kept for longer (24 h instead of 10 min by default).
     pub is_client_key: bool,
-    /// [`hash_of_key`](super::hash_of_key) of the request that sends the command, so that `why` finds it by that key. 0: none.
+    /// [`hash_of_key`](super::hash_of_key) of the request that sends the command, so that the command `why` finds it by that key. 0:
+    /// none.
     pub request: u64,
     /// Hash of the content, to detect another command with the same key. 0: the hash of the encoded command is used.
     pub fingerprint: u64,
@@ -290,8 +292,8 @@ impl Services {
         // The loop ends with the error that applies if no attempt was executed.
         let failure = loop {
             let left = options.timeout.saturating_sub(began.elapsed());
-            // A reachable majority will elect a leader. That does not help with full disks. An unknown outcome is worth
-            // all the time that is left, because the next leader knows it.
+            // Decide whether to wait for an election. After an attempt with an unknown outcome (a doubt), wait until the timeout,
+            // because the next leader knows the outcome. Otherwise wait only briefly, and not at all for full disks.
             let waited = unaccepted_since.elapsed();
             let needs_leader = search.doubt().is_some() || (full.is_none() && waited < ELECTION_TIMEOUT);
             let node = match self.next_node(&mut search, (service, partition), waited, needs_leader) {

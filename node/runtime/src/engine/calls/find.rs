@@ -1,4 +1,5 @@
-//! Finds aggregates by an index, in one partition or in all.
+//! Finds aggregates by a secondary index, in one partition or in all. Each replica keeps its index in a *view*, a read model that
+//! follows the log and may lag behind it.
 use super::{QueryResult, Selection, Services};
 use crate::service::{IndexKey, IndexQuery, Page, Service};
 use bytes::Bytes;
@@ -44,7 +45,8 @@ impl Services {
             let ask = |number| self.query(service, number, query_call::What::Find(call.clone()), consistency(number));
             let answers = try_join_all((0..partitions).map(ask).collect::<Vec<_>>()).await?;
 
-            // A partition that has more entries may have left out some after the horizon. The next round reads from there.
+            // The horizon is the lowest entry at which an answer was cut off. Beyond it, entries of that partition may be missing,
+            // so the next round reads on from there.
             let horizon = answers.iter().filter(|found| found.value.more).map(|found| found.value.behind.clone()).min();
             let mut rows = std::collections::BTreeMap::new();
             for QueryResult { value, position, time } in answers {

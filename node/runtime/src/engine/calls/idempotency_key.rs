@@ -1,4 +1,5 @@
-//! Creates idempotency keys for commands.
+//! Creates command ids: the 16 bytes by which a partition recognizes a repeated command. An id is generated, or derived from the
+//! idempotency key that a client supplied.
 use super::Services;
 use crate::service::{CommandId, hash_parts};
 use uuid::Uuid;

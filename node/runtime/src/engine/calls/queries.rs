@@ -1,4 +1,4 @@
-//! Sends queries to the replicas of a partition.
+//! Reads the state of a service from any node: sends a query to one replica of a partition after another, until one answers.
 use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
 use crate::service::{Contract, IndexKey, Page, Service, decode_answer, key_of_entry, partition_of};
 use bytes::Bytes;

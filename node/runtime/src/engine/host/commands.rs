@@ -1,4 +1,5 @@
-//! Passes commands to the leader of a partition, and waits for their answers.
+//! Receives a command at the node that leads its partition: checks the sender's rights, queues the command for the leader loop, and
+//! waits for the answer. A *held* cluster (restored from a backup, and not resumed yet) refuses all commands.
 use super::ServiceHost;
 use crate::{
     engine::leader::{LeaderMessage, MAX_WAITING_COMMANDS},

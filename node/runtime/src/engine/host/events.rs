@@ -1,4 +1,5 @@
-//! Reads events at given offsets, or whole command batches, from the log of a partition.
+//! Reads events at given offsets, or whole command batches, from the log of a partition. A *command batch* is one log entry with the
+//! results of several inputs; each input is one *step* in it.
 use super::response_size::MAX_BYTES;
 use corduroy_log::{Consistency, LogError, Partition, batch::Batch};
 use corduroy_proto::runtime as pb;

@@ -1,4 +1,5 @@
-//! Answers a query by an index from the view and the replica on this node.
+//! Answers a query by a secondary index on this node. The *view*, which stores the index, supplies the keys of aggregates. It may be
+//! outdated, so each aggregate is read from the replica's state and checked again.
 use super::response_size::{Fitting, take_fitting};
 use crate::{
     engine::{leader::LeaderMessage, replica::Replica},

@@ -1,4 +1,5 @@
-//! Answers queries from a replica on this node.
+//! Answers queries from a replica on this node: for aggregates, events, timers, dead letters (inputs that failed), and parked inputs
+//! (those that wait behind a dead letter).
 use super::{
     ServiceHost, events, find,
     replicas::LocalReplica,
@@ -152,7 +153,7 @@ fn answer_from_state(replica: &Replica<LeaderMessage>, what: Option<query_call::
     answer
 }
 
-/// The aggregate that has this row, or no row, as the service shows it.
+/// An aggregate as the service shows it, given its stored bytes (`row`) if it has any.
 fn read_aggregate(
     replica: &Replica<LeaderMessage>,
     state: &State,

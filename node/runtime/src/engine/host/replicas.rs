@@ -1,4 +1,8 @@
-//! A service on this node, with its replicas.
+//! `ServiceHost`, one service on this node: opens and closes its replicas, starts their leader loops, and reports the work that
+//! waits in them.
+//!
+//! It also passes on *objections*. A follower sends one if its state differs from that of a leader that is a *canary*: a new build
+//! that runs beside an earlier one with the same state version. The canary then halts.
 use crate::{
     config::StateLimits,
     engine::{
@@ -116,7 +120,7 @@ pub(crate) struct Backlog {
     pub(crate) oldest_deferred_reply: Duration,
 }
 
-/// The work that a partition of a service would do at once. Counting it reads all timers that are due.
+/// The work that a partition of a service has to do now. Counting it reads all timers that are due.
 pub(crate) struct DueWork {
     /// Effects without a result, whenever their next attempt is.
     pub(crate) effects: u64,

@@ -1,4 +1,5 @@
-//! Carries out the effects of a partition, during one term of its leader.
+//! Carries out the *effects* of a partition (the calls to the outside that its service has asked for), during one term of its
+//! leader. A pending effect is stored as a timer that is due at its next attempt. The mailbox is the channel to the leader loop.
 //!
 //! ```text
 //!   decide ─▶ timer of the effect ─ committed and due ─▶ task: the function ─▶ mailbox ─▶ one step:
@@ -51,7 +52,7 @@ pub(super) struct Effects {
     /// The timers whose attempts have begun, and whose results are not executed yet.
     running: BTreeMap<EffectQueue, BTreeSet<u64>>,
     pub(super) ended: VecDeque<EndedAttempt>,
-    /// Log time of the next attempt that waits for nothing else.
+    /// Log time of the next attempt that only waits to become due, and not for a free place in its queue.
     pub(super) next_due: Option<u64>,
 }
 
@@ -127,7 +128,7 @@ impl Effects {
         }));
     }
 
-    /// Executes results until the draft is full.
+    /// Executes the results of ended attempts until the draft (the next batch) is full.
     pub(super) fn fill(&mut self, executor: &mut Executor) -> StepResult {
         while !executor.is_full() {
             let Some(EndedAttempt { queue, timer, result }) = self.ended.pop_front() else { break };

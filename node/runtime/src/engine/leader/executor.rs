@@ -1,5 +1,9 @@
-//! Executes inputs: runs the rules of a service on the leader state, and collects the results in the next command
-//! batch. Pure: no tasks, clocks or network.
+//! Executes inputs (commands, events of other services, timers, results of effects) with the rules of a service. Pure: no tasks,
+//! clocks or network.
+//!
+//! The rules run on the *leader state*: the applied state plus all that this leader has decided since. Each input adds a *step* with
+//! its results to the *draft*, which is sealed into a *command batch*, one log entry. An input is *poison* if it fails after it has
+//! changed the leader state.
 //!
 //! - `routing`: from the event of a source to inputs.
 //! - `answers`: the replies and refusals of a decision.
@@ -51,8 +55,9 @@ const MAX_ATTEMPTS: u32 = 10;
 /// **Invariant**: the leader state equals that of a replica which has applied everything this leader has decided,
 /// because the same code changes both.
 ///
-/// **Invariant**: the draft fits into a log entry. An input is executed only while the draft is below a quarter of that.
-/// It adds at most a quarter each of events and timers, of answers, and of commands that wait for the next batch.
+/// **Invariant**: the draft fits into a log entry. An input is executed only while the draft is below a quarter of the maximum entry
+/// size. The input then adds at most three more quarters: one of events and timers, one of answers, and one of commands that are
+/// parked until the next batch.
 pub(crate) struct Executor {
     service: Arc<dyn AnyService>,
     pub(crate) place: Place,
@@ -62,7 +67,8 @@ pub(crate) struct Executor {
     /// Commands executed here that may not be applied yet.
     in_flight: HashMap<CommandId, InFlightCommand>,
     random: Box<dyn FnMut() -> u64 + Send>,
-    /// Kept when the state is replaced: a draft may be lost before the dead letter in it is sealed.
+    /// Inputs that become dead letters at their next execution. They are kept when the state is replaced, because the draft with
+    /// such a dead letter may be lost before it is written.
     poison: VecDeque<PoisonInput>,
     /// Maximum bytes of one event.
     event_limit: u64,
@@ -211,7 +217,7 @@ impl Executor {
         self.in_flight.len() as u64
     }
 
-    /// The commands of a share that may not be applied yet.
+    /// The commands of one caller (a quota's `Share`) that may not be applied yet.
     pub(crate) fn commands_of(&self, share: Share) -> impl Iterator<Item = &CommandId> {
         self.in_flight.iter().filter(move |(_, command)| command.share == Some(share)).map(|(id, _)| id)
     }
@@ -248,7 +254,8 @@ impl Executor {
             next_letter: draft.next_letter,
         };
 
-        // A full disk takes only a batch without effects, and idempotency keys expire by it.
+        // Encode an empty draft as no bytes, because a full disk accepts only such a batch. It is needed even then: idempotency keys
+        // expire only when a batch is applied.
         let is_empty = effects.steps.is_empty() && effects.copy.is_none();
         let effects = if is_empty { Vec::new() } else { effects.encode_to_vec() }.into();
         let batch =
@@ -375,7 +382,8 @@ impl Executor {
 
         let why = match result {
             AttemptResult::Command(command) if command.len() as u64 <= self.input_limit => {
-                // Use an earlier result that was poison. Later results may be poison, too, without being equal to it.
+                // If an earlier result of this effect was poison, use that one, so that it becomes a dead letter. A new result could
+                // be poison, too, but would not be recognized if its bytes differ.
                 let poison = self.poison.iter().find(|poison| poison.cause == cause).map(|poison| poison.input.clone());
                 return self.execute_or_park(cause, poison.unwrap_or(pb::Input { command, ..input }));
             }
@@ -449,7 +457,7 @@ impl Executor {
 
         let mut decision = match self.call_rules(&execution) {
             Ok(decision) => decision,
-            // The sender has another build. A dead letter would block the key.
+            // The command does not decode, so its sender has another build. Refuse it, because a dead letter would block the key.
             Err(Unreadable(why)) if matches!(cause, Cause::Command(_)) => {
                 return self.answer_only(execution.cause, execution.command_id, Err(Refusal::malformed(why)));
             }
@@ -529,7 +537,7 @@ impl Executor {
             return self.refuse_as_too_large(execution, largest, total);
         }
 
-        // A trace ends here, rather than make the step too large.
+        // Pass the trace context on to events and timers only if it fits. Otherwise the trace ends here.
         let added = trace::STORED_BYTES * (records.len() + step.timers.len()) as u64;
         let has_room = largest + trace::STORED_BYTES <= self.event_limit && total + added <= self.input_limit;
         if let Some(trace) = execution.trace.filter(|_| has_room) {

@@ -1,4 +1,8 @@
-//! The loop that executes the inputs of a partition while this node leads it.
+//! The loop that executes the inputs of a service's partition while this node leads it.
+//!
+//! Inputs are commands, timers, events of *sources* (the topics that the service reads), and results of *effects* (calls to the
+//! outside). They run on the *leader state*: the applied state plus the batches in flight. Their results collect in the *draft*,
+//! which is written as a *command batch*, one log entry.
 //!
 //! ```text
 //!   await_leadership ─▶ applied state, cursors, number of the next batch ─▶ read all sources
@@ -62,7 +66,8 @@ pub(crate) const MAX_WAITING_COMMANDS: usize = 4096;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The same interval while callers wait. It is shorter, because another leader may have to answer them.
 const CHECK_INTERVAL_WITH_CALLERS: Duration = Duration::from_millis(50);
-/// An idle partition forgets expired idempotency keys this much later, so it needs at most one batch in this time.
+/// Forgetting expired idempotency keys takes a batch. An idle partition delays it by this time, so it writes at most one such batch
+/// per interval.
 const EXPIRY_DELAY: Duration = Duration::from_secs(60);
 /// Pause before each attempt to lead.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
@@ -154,7 +159,8 @@ async fn lead(context: Arc<LeaderContext>, replica: Arc<Replica<LeaderMessage>>,
         if replica.is_closed() {
             return;
         }
-        // Timers that are set by a slow clock fire early once a later leader has the right time.
+        // Do not lead while the clocks of the nodes disagree. Timers that are set by a clock that is behind would fire early once a
+        // later leader has the right time.
         if log.time().is_disputed {
             world::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
             continue;
@@ -302,11 +308,12 @@ struct Leader<'a> {
     appends_refused: Option<LogError>,
     /// Why commands are refused although the log would take them: too few nodes run the service.
     shortage: Option<String>,
-    /// Events and timers are not executed, because appends are refused. Not set while reading the events frees the disks.
+    /// Events and timers are not executed, because appends are refused. Not set while this partition may use the disk's reserve to
+    /// catch up with a source, so that retention can delete the records of that source.
     is_paused: bool,
     /// The cluster was restored, and is not resumed yet. The leader reads no source, and writes nothing. No command reaches it.
     is_held: bool,
-    /// Whether a source has a retention, which waits for this partition.
+    /// Whether a source has a retention limit. Its records are deleted only after this partition has read them.
     holds_retention: bool,
     /// When topics and sources were last checked.
     checked_at: Instant,
@@ -431,7 +438,8 @@ impl Leader<'_> {
     /// Begins to copy the state into the log, if a migration requires that and all replicas can use the copy.
     fn schedule_copy(&mut self, executor: &Executor) {
         let Builds { own, all } = &executor.builds;
-        // The state of a canary may be wrong, and older versions could not use the copy.
+        // Only the earliest build may copy: the state of a later one (a canary) may be wrong. And all builds must have the same
+        // state version, or some could not use the copy.
         let may_copy = all.has_only(own.state_version) && all.builds.first() == Some(own);
         let needs_copy = executor.state().needs_copy(all.state_changes, self.partition.info().start > 0);
 
@@ -501,7 +509,8 @@ impl Leader<'_> {
         let now = self.time.now(self.log);
         executor.set_time(now);
         if executor.state().event_format.max(1) < executor.builds.own.event_format {
-            // Look up the format of the cluster in each round: once a decision has used a new one, no rollback is possible.
+            // Look up in each round which event format all nodes can read. An outdated answer is dangerous: once a decision has used
+            // a new format, older builds cannot run this partition.
             executor.place.event_format = Some(self.replica.builds().all.event_format());
         }
 
@@ -550,8 +559,9 @@ impl Leader<'_> {
         false
     }
 
-    /// Whether a batch has to be written without any input. Idempotency keys expire by the time that passes within a
-    /// term, so each term needs a first batch. And only a batch forgets them, and lets the log purge their answers.
+    /// Whether a batch has to be written without any input. Idempotency keys need one in two cases. They age only by the time
+    /// between batches of one term, so each term needs a first batch. And expired keys are forgotten only when a batch is applied,
+    /// after which the log can purge their answers.
     fn needs_empty_batch(&self, now: Timestamp) -> bool {
         let term = self.writer.term();
         self.in_flight.is_empty()
@@ -773,7 +783,8 @@ impl Leader<'_> {
     }
 }
 
-/// Says that the topic of a service has fewer replicas than it has asked for, and no nodes for more, as after a restore.
+/// An error text if the topic of a service has fewer replicas than configured, and too few nodes run the service to add more. That
+/// happens after a restore.
 fn find_shortage(log: &Log, Topic { name, partitions, replication, .. }: &Topic) -> Option<String> {
     partitions.iter().find(|replicas| replicas.len() < *replication as usize)?;
     let nodes = log.members().into_iter().filter_map(|member| member.services).filter(|all| all.contains(name)).count();

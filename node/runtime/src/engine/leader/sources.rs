@@ -1,5 +1,6 @@
-//! Reads the sources of a partition for its leader, and tracks the cursor of each. One task per source decodes and routes its
-//! events. The leader gets only those that have commands for it.
+//! Reads the *sources* of a service (the partitions of the topics that it listens to) for the leader of one of its partitions, and
+//! tracks the cursor of each: the next offset to read. One task per source decodes the events and *routes* them, which turns them
+//! into commands. The leader gets only the events that have commands for its partition.
 use super::{
     LeaderMessage,
     executor::{Executor, RoutedEvent, Router, StepResult},
@@ -24,15 +25,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Reads of one source that may be in progress or wait to be executed.
 const READ_AHEAD: usize = 2;
-/// How long events that can wait are collected, unless one that cannot wait follows earlier.
+/// How long events that are marked `can_wait` are collected. An event without that mark ends the wait at once.
 const COLLECT_TIME: Duration = Duration::from_millis(50);
-/// Size of the records of a read, with their commands, after which it goes to the leader.
+/// A read is sent to the leader once its records and their commands have this many bytes.
 const MAX_COLLECTED_BYTES: usize = 256 << 10;
 /// Cursors of events that had no effect here are written after this time, or earlier with the next batch that is not
 /// empty.
 const CURSOR_DELAY: Duration = Duration::from_millis(200);
 
-/// The pause before a reader that gets nothing asks the next replica doubles this often.
+/// A reader that gets no answer pauses before it asks the next replica. That pause doubles at most this many times.
 const BACKOFF_DOUBLINGS: u32 = 8;
 
 /// A read of a source.
@@ -106,7 +107,7 @@ impl Sources {
         self.events.is_empty()
     }
 
-    /// Executes events until the draft is full.
+    /// Executes events until the draft (the next batch) is full.
     pub(crate) fn fill(&mut self, executor: &mut Executor) -> StepResult {
         while !executor.is_full() {
             let Some(read) = self.events.front_mut() else { break };
@@ -268,7 +269,8 @@ async fn read_source(
             let _permit = ahead.clone().acquire_owned().await.ok()?;
             if collector.is_empty() {
                 match subscription.next_batches().await {
-                    // Retention waits for all services that listen, so this one was added later. It must not skip events.
+                    // Retention deletes only records that all listening services have read, so this service began to listen after
+                    // the deletion. It must not skip events.
                     Err(error @ LogError::Trimmed { .. }) => {
                         return Some(format!("it needs all events from offset {at} on: {error}"));
                     }

@@ -1,4 +1,5 @@
-//! The log time of a leader. It follows the monotonic clock; the wall clock only adjusts its speed (R55).
+//! *Log time*, the timestamp that a leader gives its batches. It advances with the monotonic clock, and the wall clock changes its
+//! speed by at most a tenth (R55). So it neither jumps within a term nor goes back.
 use crate::config::LOG_TIME_SLEW;
 use corduroy_log::{Log, Timestamp, world::Instant};
 use std::sync::Arc;

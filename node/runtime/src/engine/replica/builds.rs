@@ -1,4 +1,5 @@
-//! What a replica does with batches and checkpoints of other builds (`docs/decisions/0020-versions-of-services.md`).
+//! What a replica does with batches and checkpoints that another *build* (executable) of its service has written, as in a rolling
+//! update (`docs/decisions/0020-versions-of-services.md`).
 //!
 //! | the writer has | batch | checkpoint |
 //! |---|---|---|
@@ -7,7 +8,8 @@
 //! | the same one, and is a canary | if the hashes differ, the writer halts | skipped, unless it is the base |
 //! | the same one | if the hashes differ, this node halts | used, if the types are unchanged |
 //!
-//! A *canary* is a build that runs beside an earlier one with the same state version.
+//! Builds with the same *state version* must compute the same state from the same events. A *canary* is a build that runs beside an
+//! earlier one with the same state version. The *base* is the checkpoint after which the log begins, so it cannot be skipped.
 use crate::{
     program,
     service::{AnyService, CodecError, ServiceInfo, state::State},

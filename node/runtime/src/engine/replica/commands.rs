@@ -6,9 +6,12 @@
 //!                └─▶ counts, for quotas and purges
 //! ```
 //!
-//! How long a key is kept must not depend on a clock that jumps, or a repeated command takes effect twice. So keys expire by the *age* of
-//! the partition. Within a term, log time follows the leader's monotonic clock, and the age follows log time. When a term begins, log time
-//! follows a wall clock, so the time between two terms does not count.
+//! Keys of clients are kept for long (a day by default), so they go to disk: into the *table*, the sorted file of a checkpoint.
+//!
+//! How long a key is kept must not depend on a clock that jumps, or a repeated command takes effect twice. So keys expire by the
+//! *age* of the partition. The age is the log time (the timestamp of batches) without the gaps between terms. Within a term, log
+//! time follows the leader's monotonic clock. At the start of a term it may jump with a wall clock, which is why the gaps do not
+//! count.
 //!
 //! **Invariant**: a key is found until the first batch at or after its expiry, on every replica. Replicas drop its row at different times.
 mod counts;
@@ -69,7 +72,7 @@ pub(crate) struct CommandHistory {
     /// Term and log time of the last batch.
     term: Term,
     time: Timestamp,
-    /// Log time that does not count for the age, in microseconds.
+    /// The sum of the gaps in log time between terms, in microseconds. The age is the log time minus this.
     skipped: u64,
 }
 

@@ -5,7 +5,8 @@
 //!   Services::find ─▶ view, once it is as recent as the read requires ─▶ keys ─▶ current states, filtered again
 //! ```
 //!
-//! The view is [`corduroy_log::view`]. Each node that has a replica of the partition keeps one.
+//! The index is stored in a *view* ([`corduroy_log::view`]): a read model that follows the log and can be rebuilt. Each node that
+//! has a replica of the partition keeps one.
 //!
 //! **Invariant**: a view only tells which aggregates to look at. Results are read from the state, and are returned only
 //! if they still match there.
@@ -17,7 +18,7 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 impl<M> Replica<M> {
-    /// The keys in the view of the aggregate that has this row.
+    /// The keys under which the view lists an aggregate, given its stored bytes (`row`).
     pub(crate) fn view_keys(&self, state: &State, key: &str, row: &[u8]) -> Vec<Vec<u8>> {
         self.service.index(state, key, row).iter().map(IndexKey::view_key).collect()
     }
@@ -37,7 +38,8 @@ impl<M: Send> IndexedState for Replica<M> {
 
     fn changed_keys(&self, input: &ViewInput<'_>) -> Vec<Vec<u8>> {
         if input.added() == 0 {
-            // Aggregates that a copy deletes keep their entries, which queries leave out.
+            // A batch without events may carry a copy of the leader's state, after a migration. Aggregates that the copy deletes
+            // keep their index entries, which queries then filter out.
             let copy = pb::Effects::decode(input.effects()).ok().and_then(|effects| effects.copy);
             return copy.unwrap_or_default().aggregates.into_iter().map(|row| row.key.into_bytes()).collect();
         }

@@ -1,4 +1,8 @@
 //! A service's partition on this node: its applied state, and the callers that wait for answers to their commands.
+//!
+//! A log entry has events and `pb::Effects`: one *step* per input with its other results (answers, timers, dead letters), the
+//! leader's state hash, and the *writer*, which is the build that the leader ran. `pb::Effects` is not the trait `Effect`, a call to
+//! the outside.
 pub(crate) mod builds;
 pub(crate) mod commands;
 mod index;
@@ -271,7 +275,8 @@ impl<M> Inner<M> {
         Ok(effects)
     }
 
-    /// Compares the state after an entry with that of its writer (R59).
+    /// Compares the state hash after an entry with the one that its writer stored in it. If they differ, one of the two nodes must
+    /// halt (R59).
     fn compare(&self, partition: u32, entry: CommittedEntry<'_>, effects: &pb::Effects) -> Option<Conflict> {
         let writer = effects.writer.filter(|writer| writer.state_version == self.builds.own.state_version)?;
         let written = effects.state_hash.filter(|_| effects.end == self.state.end())?;

@@ -1,4 +1,5 @@
-//! A replica for the log of a backup. It reports what would halt a node.
+//! A *rehearsal* tests a new build before it is deployed: it applies the log of a backup to an empty replica, and reports what would
+//! halt a real node, such as an unreadable event or a different state hash.
 use super::{Replica, ReplicaMachine, builds::Conflict};
 use crate::service::{AnyService, state::State};
 use corduroy_log::{
@@ -64,7 +65,7 @@ impl Rehearsal {
         let failing = findings.clone();
         let on_conflict = move |conflict| match conflict {
             Conflict::Halt(halt) => drop(failing.failure.set(halt.detail().into())),
-            // The running build has ignored that hash, too.
+            // The hash is from a canary (a new build on trial), so the cluster's own replicas did not halt for it either.
             Conflict::Objection(_) => {}
         };
         let mut machine = ReplicaMachine::new(replica.clone(), Arc::new(on_conflict), ());

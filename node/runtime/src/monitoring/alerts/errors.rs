@@ -1,4 +1,6 @@
-//! The errors of the whole cluster, grouped by fingerprint. They are read from the topic `alerts` on request.
+//! The errors of the whole cluster, grouped by *fingerprint*: a hash that ignores the numbers and ids in their texts. They are read
+//! from the topic `alerts` on request. The groups also tell which dead letters (inputs that a service could not process) are
+//! reported already, so that a new leader does not count them again.
 use super::{
     TOPIC,
     alert::{Alert, AlertKind, DeadLetterRange, fingerprint, instant, to_timestamp, truncated},
@@ -59,7 +61,7 @@ pub(crate) struct NewAlerts {
 }
 
 impl ErrorGroups {
-    /// Reads the topic up to its current end, or without a majority up to the end that a replica knows.
+    /// Reads the topic up to its current end. If no majority is available, reads up to the end that one replica knows.
     ///
     /// # Errors
     /// No replica of the topic is reachable, or the time limit is exceeded.

@@ -1,4 +1,4 @@
-//! Errors of this node that are not published yet, counted by fingerprint.
+//! Errors of this node that are not published yet, counted by *fingerprint*: a hash that ignores the numbers and ids in their texts.
 use super::alert::{Alert, AlertKind, fingerprint, truncated};
 use corduroy_log::NodeId;
 use jiff::Timestamp;

@@ -1,5 +1,6 @@
-//! The lag of consumers. The leader of a partition reports its cursors, and what its service has read. Other consumers are
-//! reported by the node that runs them.
+//! The lag of consumers. The leader of a partition reports the *cursors* (committed offsets) that are stored in it. If the partition
+//! belongs to a service, it also reports how far that has read its *sources*, the topics that it listens to. Other consumers, such
+//! as projections and webhooks, are reported by the node that runs them.
 use super::lock;
 use crate::engine::{calls::Services, projection::ConsumerOffset, registry::Registry};
 use corduroy_log::{Consistency, Log, Offset, Partition, PartitionId, Timestamp};
@@ -16,7 +17,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// Positions in one answer, at most. With the longest names they have 3.8 MB.
 const MAX_POSITIONS: usize = 7000;
-/// Time to ask where a source ends, and again to read the times of all oldest unread records. What takes longer is reported as unknown.
+/// Time limit for each of two phases: asking for the end offsets of the sources, and reading the times of the oldest unread records.
+/// Values that take longer are reported as unknown.
 const TIME_LIMIT: Duration = Duration::from_millis(500);
 
 pub(crate) type ListConsumers = Arc<dyn Fn(Services) -> BoxFuture<'static, Vec<ConsumerOffset>> + Send + Sync>;
@@ -24,7 +26,8 @@ pub(crate) type ListConsumers = Arc<dyn Fn(Services) -> BoxFuture<'static, Vec<C
 #[derive(Default)]
 pub(crate) struct Consumers {
     of_program: Mutex<Vec<ListConsumers>>,
-    /// The log times of the oldest unread records at the last question. So a consumer that has stopped costs one read.
+    /// Caches the log times of the oldest unread records from the last request. So the record at which a consumer has stopped is
+    /// read only once.
     times: Mutex<HashMap<RecordId, Timestamp>>,
 }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// Time between two samples. Growth is measured since the one before the last.
 const SAMPLE_INTERVAL: Duration = Duration::from_mins(30);
-/// A shorter time counts as this, so that the first appends of a node do not seem to go on all day.
+/// Growth is averaged over at least this time, so that a burst of appends right after the start is not extrapolated to a whole day.
 const MIN_OBSERVED: Duration = Duration::from_secs(60);
 const DAY: f64 = 86_400.0;
 /// A disk that lasts longer than this many days never fills.
@@ -34,7 +34,7 @@ fn bytes(size: &TopicSize) -> u64 {
     size.log_bytes + size.state_bytes
 }
 
-/// The space that this many bytes of a topic's records take, with as many headers and commits as its records have now.
+/// Estimates the disk space for this many bytes of a topic's records, assuming the overhead (headers, commits) that the topic has now.
 fn on_disk(record_bytes: u64, size: &TopicSize) -> u64 {
     let scaled = (u128::from(record_bytes) * u128::from(size.log_bytes)).checked_div(size.retained_bytes.into());
     scaled.map_or(record_bytes, |bytes| bytes.try_into().unwrap_or(u64::MAX))

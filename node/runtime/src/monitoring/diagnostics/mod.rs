@@ -31,12 +31,13 @@ use std::{
     time::Duration,
 };
 
-/// A table is reported from this share of its limit on. One consumer can use three quarters of the table of groups.
+/// A table with a size limit (such as that of cursors, idempotency keys or groups) is reported once it is this full. The value is
+/// below three quarters, which is all that one consumer can use of the table of groups.
 const NEAR_LIMIT: f64 = 0.7;
 /// Tables that are reported, at most.
 const MAX_NEAR_LIMITS: usize = 100;
 
-/// What a node remembers between two questions.
+/// What a node remembers between two requests for diagnostics.
 #[derive(Default)]
 pub(crate) struct Observations {
     pub(crate) consumers: Consumers,
@@ -119,7 +120,8 @@ fn share(used: u64, limit: u64) -> f64 {
     used as f64 / limit as f64
 }
 
-/// What waits for the end of the hold, in the partitions that this node leads.
+/// The work that waits for the end of the hold, in the partitions that this node leads. A cluster is *held* from its restore until
+/// `cluster resume`: services execute nothing, and no records are deleted.
 fn hold(log: &Log, registry: &Registry) -> v1::Hold {
     let mut work = Vec::new();
     for host in registry.enabled_services().filter_map(|name| registry.host(name)) {

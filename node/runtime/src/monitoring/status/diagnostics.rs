@@ -285,7 +285,7 @@ impl Diagnostics {
     }
 }
 
-/// One report of each link. Usually both of its ends have a detour.
+/// One report of each broken link. Usually both of its ends report a *detour*: they reach each other through a third node.
 fn merge_detours(answers: &[v1::NodeDiagnostics]) -> Vec<BrokenLink> {
     let mut links = BTreeMap::new();
     for answer in answers {
@@ -320,8 +320,8 @@ fn merge_holds(holds: &[v1::Hold], consumers: &[ConsumerLag]) -> Option<Hold> {
     Some(Hold { since, services, expired_records })
 }
 
-/// One report of each election: that of the new leader, or else the one with the least time without a leader. A replica that was
-/// away has a longer one.
+/// One report of each election: that of the new leader, or else the one with the shortest time without a leader. A replica that was
+/// itself unreachable overestimates that time.
 fn merge_elections(answers: &[v1::NodeDiagnostics]) -> Vec<Election> {
     let mut reports: Vec<(u64, &v1::Election)> =
         answers.iter().flat_map(|answer| answer.elections.iter().map(|election| (answer.node, election))).collect();

@@ -81,7 +81,7 @@ impl Diagnostics {
         self.broken_links.iter().map(report_broken_link).collect()
     }
 
-    /// Warns that the cluster is held, and lists what happens once it is resumed.
+    /// Warns that the cluster is held (restored from a backup, and not resumed yet), and lists what happens once it is resumed.
     fn held_work(&self) -> Vec<Finding> {
         let Some(Hold { since, services, expired_records }) = &self.hold else { return Vec::new() };
         let text = format!(

@@ -1,4 +1,5 @@
-//! The story of a request: its steps in all services, found by their causes in the log.
+//! Finds the *story* of a request for the command `why`: the chain of causes and consequences across all services. It consists of
+//! *steps*. A step is one input of a service with its results, and the log stores its cause.
 //!
 //! ```text
 //!   search all partitions ─▶ steps with the key ─┬─ backward: the step that made the event, timer or dead letter of each
@@ -7,8 +8,9 @@
 //!
 //! - `steps` reads the steps of one partition from any of its replicas, and finds a batch by binary search.
 //!
-//! Only the search reads all of the log. Steps that name an event (`Decide::follows_from`) need a second one, from the time of the story on.
-//! Nothing is indexed, sampled or stored for a story, so every past request has one.
+//! Only the initial search scans the whole log. Steps that a service has linked to an event itself (`Decide::follows_from`) need a
+//! second scan, which starts at the time of the story's first event. Nothing is indexed, sampled or stored for a story, so every
+//! past request has one.
 mod steps;
 
 pub(crate) use self::steps::Step;
@@ -24,7 +26,7 @@ use corduroy_proto::runtime as pb;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use uuid::Uuid;
 
-/// Steps with the key that are followed, at most. They are the latest.
+/// Maximum number of steps that match the key and are followed. The latest ones are chosen.
 const MAX_MATCHES: usize = 100;
 /// Steps of a story, at most.
 const MAX_STEPS: usize = 2000;
@@ -213,7 +215,8 @@ impl Search<'_> {
 
             for (partition, effect) in effects {
                 let child = self.add(partition, effect);
-                // A dead letter that has failed again keeps its id. Only this direction tells the attempts apart.
+                // Overwrite a cause that the backward search has found. A dead letter that fails again keeps its id, so only the
+                // forward search can tell its attempts apart.
                 self.found.entry(child).and_modify(|found| found.cause = Some(id));
                 if seen.insert(child) {
                     open.push(child);
@@ -223,7 +226,8 @@ impl Search<'_> {
         seen
     }
 
-    /// Adds the steps that name an event of these steps. What they cause in turn is about other events, or names its event, too.
+    /// Adds the steps whose `follows_from` is an event of these steps. Their consequences are not followed: each is either about
+    /// another event, or has its own `follows_from`.
     async fn add_steps_that_name(&mut self, causes: BTreeSet<StepId>) {
         let mut emitters = HashMap::new();
         for (id, step) in causes.iter().map(|id| (*id, &self.found[id].step)) {

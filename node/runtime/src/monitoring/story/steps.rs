@@ -1,4 +1,5 @@
-//! Reads the steps of one partition of a service, and finds those that cause each other.
+//! Reads the *steps* of one partition of a service (a step is one input with its results), and finds the causes and consequences of
+//! a step. There is no index: log time and the ids of timers and dead letters only rise, so a binary search finds the batch.
 use crate::{engine::calls::Services, service::decode_error, telemetry::trace::TraceContext};
 use corduroy_log::{Consistency, LogError, Offset, PartitionId, Record, Term, batch::Batch};
 use corduroy_proto::runtime::{self as pb, query_call::What, step::Cause};
@@ -8,7 +9,8 @@ use std::{collections::HashMap, ops::Range, sync::Arc};
 /// Size of the first page of a scan. Most scans end soon, so pages begin small and double.
 const FIRST_PAGE: u32 = 2 << 10;
 const MAX_PAGE: u32 = 1 << 20;
-/// How much earlier than an event its readers may have decided on it, at first, in microseconds: each has its own log time.
+/// Each partition has its own log time, so a step may have an earlier time than the event that caused it. The search for it begins
+/// this many microseconds before the event, and goes further back if needed.
 const FIRST_SKEW: u64 = 1000;
 
 /// One input of a service, and its results.
@@ -261,7 +263,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    /// The first step from an index on that is wanted, unless a batch before it is after the wanted one.
+    /// Scans from an index for the first step that `is_wanted`. Gives up after a batch for which `is_after` holds.
     async fn find(
         &self,
         from: u64,
@@ -282,7 +284,7 @@ impl<'a> Steps<'a> {
         self.search(&|header| Some(header.time >= time)).await
     }
 
-    /// The index after the last batch that is not after the searched one.
+    /// Binary search: returns the index that follows the last batch for which `is_after` is false.
     async fn search(&mut self, is_after: IsAfter<'_>) -> Result<u64, LogError> {
         let Range { start: mut low, end: mut high } = self.indexes;
         while low < high {

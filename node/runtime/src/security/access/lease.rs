@@ -1,4 +1,5 @@
-//! How long a node trusts the access grants in its cluster map.
+//! The access lease: how long a node trusts its copy of the access grants. A grant has the token hash and the rules of one
+//! principal (a named client). Grants are stored in the cluster map, the replicated metadata of the cluster.
 //!
 //! A node that is cut off would never learn of a revocation. So it asks a majority regularly whether its map is current.
 //!
@@ -11,14 +12,15 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Long enough for an election. With the checks of streams, a lost right ends within five seconds.
+/// Long enough for an election. Running streams check the lease regularly, so a revoked right stops working within five seconds.
 const DURATION: Duration = Duration::from_secs(4);
 /// Pause between two renewals.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Pause between two renewals while requests wait. Strangers can send such requests, so they share a renewal.
+/// Pause between two renewals while requests wait for one. Unauthenticated clients can cause such waits, so all waiting requests
+/// share one renewal.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The trust of this node in its access grants.
+/// Records when a majority last confirmed that this node's access grants are current.
 #[derive(Debug, Default)]
 pub(crate) struct AccessLease {
     /// When the last successful confirmation began.

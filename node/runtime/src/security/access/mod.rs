@@ -1,4 +1,4 @@
-//! Access: which principals may do what.
+//! Authorization. A principal is the sender of a request: a name, and rules that say which rights it has.
 //!
 //! ```text
 //!   token or session ─▶ authenticate ─▶ Principal ─▶ require(Right) ─▶ handler ─▶ command ─▶ leader checks again
@@ -9,13 +9,13 @@
 //! - The module `authentication` finds the sender of a request.
 //! - `lease`: whether this node may rely on its cluster map.
 //! - `principal`: the sender of a request, and its rules.
-//! - `quota`: its share of what all principals need.
+//! - `quota`: limits each principal's share of a common resource, such as memory.
 //! - `rules`: rights, rules and roles.
 //!
-//! The cluster map stores the rules of each principal ([`AccessGrant`](corduroy_log::AccessGrant)), so every node knows
-//! them.
+//! The rules of each principal are stored as an [`AccessGrant`](corduroy_log::AccessGrant) in the cluster map, the replicated
+//! metadata of the cluster. So every node knows them.
 //!
-//! **Invariant**: a request without a [`Principal`] is refused. It is never taken for one of the node itself.
+//! **Invariant**: a request without a [`Principal`] is refused. It is never treated as an internal request of the node.
 mod lease;
 mod principal;
 mod quota;
@@ -56,7 +56,7 @@ pub enum NotSignedIn {
         "this node cannot check credentials now: it is starting, or cannot reach the leader of _cluster/0. The cluster key still works on the admin port"
     )]
     Unavailable,
-    /// The credentials are valid, but their holder has its share of the node's connections, calls or memory.
+    /// The credentials are valid, but their holder has used up its share of the node's connections, calls or memory.
     #[error("these credentials have too many connections or requests in progress at this node: try again later")]
     OverQuota,
 }

@@ -1,4 +1,8 @@
-//! The sender of a request, and its rules.
+//! The principal: the sender of a request, with its name and the rules that say what it may do.
+//!
+//! The rules usually come from a grant: the principal's entry in the cluster map (the replicated metadata of the cluster). A
+//! node trusts its grants only while its lease is valid, that is, while a majority has recently confirmed its map. The holder of
+//! the cluster key, the secret file that all nodes share, needs no grant and may do everything.
 use super::{AccessLease, CLUSTER_KEY, MAP_DELAY, NotSignedIn, Right, Rules};
 use crate::{program, security::keys::Security};
 use corduroy_log::{AccessGrant, Log, ProducerId, Timestamp, check_name, world};
@@ -95,12 +99,12 @@ impl Principal {
         })
     }
 
-    /// This principal, until its session ends.
+    /// Returns this principal with the time at which its browser session ends.
     pub(crate) fn until(self, session_end: Timestamp) -> Self {
         Principal { session_end: Some(session_end), ..self }
     }
 
-    /// This principal, while this node can confirm its grant.
+    /// Attaches the lease of this node, which [`Principal::check_lease`] checks later.
     pub(crate) fn under(mut self, lease: &Arc<AccessLease>) -> Self {
         if let Source::Grant(_, own) = &mut self.source {
             *own = Some(lease.clone());
@@ -118,7 +122,7 @@ impl Principal {
         }
     }
 
-    /// When the grant was created. That tells this principal from an earlier holder of its name.
+    /// When the grant was created. This distinguishes the principal from an earlier one with the same name.
     pub(crate) fn created(&self) -> Timestamp {
         self.created
     }
@@ -152,8 +156,9 @@ impl Principal {
         self.session_end.is_some()
     }
 
-    /// The id of this principal's producer with this name. Other principals get another id for the same name, and so did an
-    /// earlier holder of its name. All its ids begin with the same four bytes, by which a partition limits its share of the producers.
+    /// The id of this principal's producer with this name. The same producer name gives a different id for any other principal,
+    /// including an earlier one with the same name. All ids of a principal begin with the same four bytes, which a partition
+    /// uses to limit the number of producers per principal.
     pub fn producer_id(&self, name: &[u8]) -> ProducerId {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.created.0.to_le_bytes()).update(self.name.as_bytes()).update(b"/").update(name);
@@ -201,7 +206,7 @@ impl Principal {
         Err(AccessDenied { text, rule: Some(right.rule()), is_revoked: self.has_no_rights() })
     }
 
-    /// As [`Principal::require`], for what both readers and writers of a topic may ask.
+    /// As [`Principal::require`], for requests that need either the right to read the topic or the right to write it.
     pub(crate) fn require_read_or_write(&self, topic: &str) -> Result<(), AccessDenied> {
         let Err(write) = self.require(Right::Write(topic)) else { return Ok(()) };
         self.require(Right::Read(topic)).map_err(|read| match &write.rule {
@@ -254,8 +259,8 @@ impl Principal {
         }
     }
 
-    /// Checks at the leader of a partition whether the principal with this name has a right. The node that received the
-    /// request has checked it already, so this node waits for its own cluster map before it refuses.
+    /// Checks at the leader of a partition whether the principal with this name has a right. The node that received the request
+    /// has already allowed it, and may have a newer cluster map. So this node waits briefly for map updates before it refuses.
     pub(crate) async fn require_again(log: &Log, name: &str, right: Right<'_>) -> Result<(), AccessDenied> {
         let unknown = || Principal { name: name.into(), rules: Rules::default(), ..Principal::anyone() };
         let check = || Principal::named(log, name).unwrap_or_else(unknown).require(right);

@@ -1,4 +1,4 @@
-//! Something that all principals share, such as memory. None can use up what the others need.
+//! Divides a limited resource, such as memory, among principals (named clients), so that one cannot use up what the others need.
 use corduroy_log::world::real::is_fair_share;
 use std::{
     collections::HashMap,
@@ -17,7 +17,7 @@ pub(crate) struct Quota {
 struct Holdings {
     total: usize,
     by_principal: HashMap<Arc<str>, usize>,
-    /// Until when principals get nothing.
+    /// For each suspended principal, the time until which it gets no permits.
     suspended: HashMap<Arc<str>, Instant>,
 }
 
@@ -38,12 +38,12 @@ impl Quota {
         self.limit
     }
 
-    /// What no principal holds.
+    /// The amount that no principal holds.
     pub(crate) fn free(&self) -> usize {
         self.limit - self.lock().total
     }
 
-    /// Gives a principal nothing more for this long, after the time that it has to wait already.
+    /// Refuses new permits to a principal for this long. If it is suspended already, the suspension is extended.
     pub(crate) fn suspend(&self, principal: &Arc<str>, duration: Duration) {
         let now = Instant::now();
         let mut held = self.lock();

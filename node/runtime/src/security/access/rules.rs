@@ -1,11 +1,12 @@
-//! What principals may do. Pure.
+//! Rights, rules and roles. A right is what a request needs. A rule, such as `read:orders`, gives rights to a principal (a named
+//! client). A role is a short name for several rules. This module does no I/O.
 use corduroy_log::{TOPIC_NAME_BYTES, check_topic_name};
 use std::{collections::BTreeSet, fmt};
 
 /// Bytes of an invalid rule that an error quotes. Texts in requests can have megabytes.
 const QUOTED_BYTES: usize = 63;
 
-/// Roles: short names for several rules. `admin` and `metrics` are rules, which are roles by themselves.
+/// Roles: short names for several rules. The roles `admin` and `metrics` are not listed, because each is a single rule with that name.
 const ROLES: [(&str, &[&str]); 3] = [
     ("operator", &["read:*", "write:webhook", "cursor:*", "operate", "metrics"]),
     ("writer", &["read:*", "write:*", "metrics"]),
@@ -22,8 +23,8 @@ pub enum Right<'a> {
     Read(&'a str),
     /// Append to this topic, or send commands to this service.
     Write(&'a str),
-    /// Join the groups and change the cursors of this consumer, in topics that the principal may read: those with its name, and those that
-    /// begin with its name and `/`. Each principal has this right for its own name.
+    /// Join the groups and change the cursors of this consumer, in topics that the principal may read. A group or cursor belongs
+    /// to the consumer `NAME` if it is called `NAME` or `NAME/...`. Each principal has this right for its own name.
     Cursor(&'a str),
     /// Handle dead letters, and see timers and webhooks. Commands to a service need [`Right::Write`], too.
     Operate,

@@ -8,11 +8,11 @@
 //! - `queue`: what this node has not written yet.
 //! - `record`: a record of the topic, and the check of a chain.
 //!
-//! Each record has the hash of the one before it. So [`verify`] finds a record that is changed, removed or moved later,
-//! unless all records after it are written again, too. A node with `--insecure-dev` has no audit log.
+//! The records form a hash chain: each has the hash of the one before it. So [`verify`] detects a record that was changed,
+//! removed or moved, unless all later records were rewritten, too. A node with `--insecure-dev` has no audit log.
 //!
-//! **Invariant**: an action that the queue cannot take is refused. If the node dies, only its log lines have the
-//! actions that were in progress or in the queue.
+//! **Invariant**: an action is refused if the queue has no room for its record. If the node crashes, actions that were in
+//! progress or still queued appear only in its diagnostic log output.
 mod queue;
 pub(crate) mod record;
 

@@ -1,4 +1,7 @@
-//! Records of this node that are not in the audit log yet.
+//! Audit records that this node has not yet appended to the topic `_audit`.
+//!
+//! Each action of an operator or administrator gets its own record, in a bounded queue. Refusals and repeated sign-ins or reads
+//! are counted instead, and written once a minute, so that clients cannot fill the disks with them.
 use super::{AuditRecord, Outcome};
 use corduroy_log::{ConnectionAudit, ConnectionEvent, LogError};
 use corduroy_tls::CLUSTER_KEY;
@@ -19,8 +22,9 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_REPEATED: usize = 1000;
 /// Repetitions of an action that are recorded with their details, in each minute.
 const MAX_DETAILED: u32 = 16;
-/// Different refusals that a principal may add at once, and in each further minute. Strangers count as one principal.
-/// The others are counted together, as [`FURTHER`], so that nobody fills the disks or hides the refusals of another.
+/// A principal gets separate records for this many different refusals, and regains [`REFUSALS_PER_MINUTE`] of them each minute.
+/// All unauthenticated clients count as one principal. Refusals over the limit are counted together under the action
+/// [`FURTHER`], so that a client can neither fill the disks nor hide the refusals of another principal.
 const REFUSAL_BURST: u32 = 100;
 const REFUSALS_PER_MINUTE: u32 = 2;
 const FURTHER: &str = "further requests";
@@ -66,7 +70,7 @@ struct RefusalKey {
 }
 
 impl AuditQueue {
-    /// Returns the other end, too, for the writer. `enabled`: whether there is an audit log.
+    /// Returns the queue, and the receiver from which the audit writer takes records. `enabled`: whether there is an audit log.
     pub(crate) fn new(enabled: bool) -> (Arc<Self>, mpsc::Receiver<AuditRecord>) {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         (Arc::new(AuditQueue { actions: enabled.then_some(sender), counted: Mutex::default() }), receiver)
@@ -76,8 +80,9 @@ impl AuditQueue {
         self.counted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Must be called before an action of an operator or administrator. `is_urgent`: the action may be needed to free the
-    /// full disks that have filled the queue, or to lock out a thief.
+    /// Checks that the queue has room. Must be called before an action of an operator or administrator. `is_urgent`: admit the
+    /// action even if the queue is full, because it may be needed to free full disks (which block the queue), or to revoke
+    /// stolen credentials.
     ///
     /// # Errors
     /// [`LogError::Unavailable`] if the queue stays full. The action must be refused then.
@@ -104,8 +109,9 @@ impl AuditQueue {
         }
     }
 
-    /// Records a sign-in or a read. Equal ones within the same minute become one more record: a client without any
-    /// rights could fill the disks with them. So does the first one if the queue is full.
+    /// Records a sign-in or a read. The first one of a minute is queued at once. Equal ones in that minute are counted in one
+    /// more record, because even a client without rights could otherwise fill the disks. If the queue is full, the first one is
+    /// counted there, too.
     pub(crate) fn record_repeated(&self, mut event: AuditEvent) {
         let Some(actions) = &self.actions else { return };
         let repeated = &mut self.counts().repeated;
@@ -126,16 +132,17 @@ impl AuditQueue {
         }
     }
 
-    /// As [`AuditQueue::record_repeated`], but the first ones of a minute have a `detailed` action. Not all do, because a
-    /// consumer may commit thousands of offsets.
+    /// As [`AuditQueue::record_repeated`], but the first [`MAX_DETAILED`] repetitions of a minute are recorded with `detailed`
+    /// as their action. Later ones are only counted, because a consumer may commit thousands of offsets.
     pub(crate) fn record_detailed(&self, event: AuditEvent, detailed: String) {
         let key = (event.principal.clone(), event.action.clone());
         let used = *self.counts().detailed.entry(key).and_modify(|used| *used += 1).or_default();
         self.record_repeated(if used < MAX_DETAILED { AuditEvent { action: detailed, ..event } } else { event });
     }
 
-    /// Counts a refused request. Equal ones become one record per minute. `keeps_reason`: a client cannot make up such
-    /// reasons, so this one is recorded also among the [`FURTHER`] ones.
+    /// Counts a refused request. Equal ones become one record per minute. `keeps_reason`: record the reason even if the
+    /// principal is over its limit and the action becomes [`FURTHER`]. Set it only for reasons of which a client cannot invent
+    /// arbitrarily many.
     pub(crate) fn record_refusal(&self, event: AuditEvent, reason: &str, keeps_reason: bool) {
         if self.actions.is_none() {
             return;

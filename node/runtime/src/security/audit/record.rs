@@ -1,4 +1,4 @@
-//! Records of the audit log, and the chain that they form.
+//! Records of the audit log (the topic `_audit`). They form a chain, in which each has the hash of the one before it.
 use super::AuditEvent;
 use corduroy_log::Offset;
 use jiff::Timestamp;
@@ -39,7 +39,7 @@ pub struct AuditRecord {
     pub reason: String,
     /// Number of equal refusals, or of repetitions of a sign-in or a read, within a minute. 1 for everything else.
     pub count: u64,
-    /// BLAKE3 hash of the value of the record before this one, in hexadecimal. Empty if there was none, or no longer.
+    /// BLAKE3 hash of the value of the previous record, in hexadecimal. Empty if there was none, or retention had deleted it.
     pub previous: String,
 }
 
@@ -73,8 +73,8 @@ pub(crate) fn hash(value: &[u8]) -> String {
 /// offsets and values.
 ///
 /// # Errors
-/// The first offset whose record does not follow the one before it: one of these two was changed, or records between
-/// them were removed or moved. Not found are changes at the end, and a chain that was written again after a change.
+/// The first offset whose record does not follow the one before it: one of these two was changed, or records between them were
+/// removed or moved. This does not detect changes at the end of the chain, or a chain that was rewritten after a change.
 pub fn verify<'a>(records: impl IntoIterator<Item = (Offset, &'a [u8])>) -> Result<(), Offset> {
     let mut expected = None;
     for (offset, value) in records {

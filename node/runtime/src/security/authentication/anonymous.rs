@@ -1,7 +1,8 @@
 //! Counts the memory of requests without credentials, over HTTP and gRPC, for the
 //! [`AnonymousMemory`](corduroy_log::world::real::AnonymousMemory) of the node.
 //!
-//! What a handler keeps cannot be seen here, so a request counts as if its whole body was kept until it is answered.
+//! All such requests share one memory limit (`limits.anonymous`), so that unauthenticated clients cannot exhaust the node. This
+//! module cannot see what a handler keeps, so it assumes that the whole body stays in memory until the request is answered.
 use crate::security::access::{NotSignedIn, Principal};
 use axum::{
     body::{Body, Bytes},
@@ -20,7 +21,7 @@ use tonic::Status;
 const REQUEST_BYTES: usize = 24 << 10;
 /// Estimated bytes of a header, or of a part of a body, beside its content.
 const ELEMENT_BYTES: usize = 128;
-/// What follows this many bytes of a body is not counted. By default axum and tonic keep no more, so it is streamed.
+/// Only this many bytes of a body are counted. By default axum and tonic buffer no more, so a larger body must be a stream.
 const MAX_KEPT: usize = 4 << 20;
 
 /// The memory of a request. It counts until this value and the bodies are dropped.
@@ -30,7 +31,8 @@ pub(crate) struct AnonymousRequest {
     is_grpc: bool,
 }
 
-/// Counts the connection of a request for its sender, so that no stranger can take its place.
+/// Assigns the connection of a request to its authenticated sender, so that it is not closed to make room for anonymous
+/// connections. Fails if the sender has used up its share of the connections.
 pub(crate) fn sign_in(extensions: &Extensions, principal: Principal) -> Result<Principal, NotSignedIn> {
     let has_room = extensions.get::<ClientConnection>().is_none_or(|connection| connection.sign_in(principal.name()));
     if has_room { Ok(principal) } else { Err(NotSignedIn::OverQuota) }
@@ -77,7 +79,7 @@ impl AnonymousRequest {
     }
 }
 
-/// The same bytes, which keep a value until they are dropped.
+/// Wraps the bytes so that `value`, such as a memory reservation, lives until they are dropped.
 pub(crate) fn keep_with<T: Send + 'static>(data: Bytes, value: T) -> Bytes {
     struct Owner<T> {
         data: Bytes,

@@ -1,4 +1,5 @@
-//! Rights are checked when the headers of a request arrive. Its client could hold back the body until they are revoked.
+//! Checks the sender's rights again while the body of a request arrives. The first check happens when the headers arrive.
+//! Without further checks, a client could delay the body and complete its request after its rights were revoked.
 use crate::security::{
     access::{Principal, QuotaPermit},
     guard::Guard,
@@ -13,7 +14,7 @@ use std::{
 };
 use tonic::Status;
 
-/// A part of a body that comes this long after the last check needs another one.
+/// A part of a body that arrives this long after the last check triggers another check.
 const CHECK_AFTER: Duration = Duration::from_millis(500);
 
 struct CheckedBody {

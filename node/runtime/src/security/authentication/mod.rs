@@ -1,4 +1,7 @@
-//! Finds the sender of a request by its token, or by the session of a browser.
+//! Finds the principal (the sender of a request, with its rules) by its bearer token, or by the session cookie of a browser.
+//!
+//! Tokens are looked up in this node's copy of the cluster map, the replicated metadata of the cluster. The node trusts that
+//! copy only while its lease is valid, that is, while a majority has recently confirmed the copy.
 pub(crate) mod anonymous;
 mod late_body;
 mod request_audit;
@@ -26,8 +29,8 @@ pub(crate) async fn authenticate(guard: &Guard, headers: &HeaderMap) -> Result<P
 
 /// Finds the principal of a token. `None`: the request has none.
 ///
-/// gRPC ports accept nothing else. Browsers send their session to all ports of a host, and only the HTTP port refuses
-/// requests from pages of other sites.
+/// gRPC ports accept only tokens, not sessions. Browsers send their session cookie to all ports of a host, and only the HTTP
+/// port refuses requests from pages of other sites.
 pub(crate) async fn authenticate_token(guard: &Guard, token: Option<&str>) -> Result<Principal, NotSignedIn> {
     if token.and_then(Token::parse).is_none() {
         // No change of the map can make a missing or malformed token valid.
@@ -42,8 +45,8 @@ pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Returns what `find` returns. If that is an unknown token, brings the map up to date first, because another
-/// node may have created it just now.
+/// Calls `find`. Updates the cluster map and calls it again if the token is unknown (another node may have created it just now),
+/// or if the lease has expired (the token may have been revoked).
 async fn wait_for_map(
     guard: &Guard,
     find: impl Fn() -> Result<Principal, NotSignedIn>,

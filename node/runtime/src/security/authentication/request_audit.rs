@@ -21,7 +21,7 @@ use std::{
 /// Maximum bytes of a path or of an object. Clients choose them.
 const MAX_TEXT: usize = 400;
 
-/// What the audit log needs to know about a request, which has this in its extensions.
+/// The audit state of one request, stored in the request's extensions.
 #[derive(Clone)]
 pub(crate) struct RequestAudit(Arc<Mutex<State>>);
 
@@ -33,7 +33,7 @@ struct State {
 
 #[derive(PartialEq)]
 enum Stage {
-    /// Only a refusal is recorded.
+    /// The request has not begun a change. In this stage only a refusal is recorded.
     Checking,
     Changing,
     Recorded,
@@ -83,7 +83,8 @@ impl RequestAudit {
         Ok(())
     }
 
-    /// Records that a principal has changed a cursor, if that took the right to change all of them.
+    /// Records a change of another consumer's cursor by a principal that may change all cursors. Other cursor changes are not
+    /// recorded.
     pub(crate) fn record_cursor(
         &self,
         by: &Principal,
@@ -140,7 +141,7 @@ impl State {
         let queue = &self.guard.audit;
         match std::mem::replace(&mut self.stage, Stage::Recorded) {
             Stage::Checking if outcome == Outcome::Refused => {
-                // What follows is advice for the client.
+                // The text after the colon is advice for the client, and is not recorded.
                 let reason = reason.split(": ").next().unwrap_or_default();
                 queue.record_refusal(self.event.clone(), short(reason), false);
             }
@@ -166,8 +167,8 @@ fn short(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_TEXT)]
 }
 
-/// The last address on the way of a request that is no trusted proxy. Each proxy appends its client to `X-Forwarded-For`,
-/// and what comes before that may be forged.
+/// The address of the client: the last address on the request's path that is not a trusted proxy. Each proxy appends the address
+/// of its own client to `X-Forwarded-For`. Entries before the one returned may be forged.
 fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: &[IpNet]) -> IpAddr {
     let values = headers.get_all("x-forwarded-for").iter().rev();
     let mut earlier = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));

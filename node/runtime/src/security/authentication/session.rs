@@ -18,7 +18,8 @@ const PREFIX: &str = "cds_";
 pub(crate) struct Sessions<F> {
     /// The first key signs. During a rotation of the cluster key there are several.
     keys: Vec<[u8; 32]>,
-    /// Name of the cookie. It contains the cluster, because clusters on one machine get the cookies of each other.
+    /// Name of the cookie. It contains a part of the cluster id, because a browser sends a host's cookies to all clusters on
+    /// that host.
     cookie: String,
     is_https: bool,
     /// Seconds since 1970.
@@ -71,7 +72,8 @@ impl<F: Fn(&str) -> Option<[u8; 32]>> Sessions<F> {
         self.find(headers).map(|session| session.principal)
     }
 
-    /// What the forms of a session contain. A page of another site cannot know it. `None`: the request has no session.
+    /// The CSRF token that the forms of a session must contain. A page of another site cannot know it. `None`: the request has
+    /// no session.
     pub(crate) fn form_token(&self, headers: &HeaderMap) -> Option<Hash> {
         self.find(headers).map(|session| session.form_token)
     }
@@ -108,13 +110,13 @@ impl<F: Fn(&str) -> Option<[u8; 32]>> Sessions<F> {
         let token_hash = (self.token_hash)(principal).filter(|_| self.now < end)?;
         let key = self.keys.iter().find(|key| mac(key, &token_hash, content) == *signature)?;
 
-        // The form token is in pages, but cannot sign a session: the MAC of a session covers more than these 32 bytes.
+        // Pages reveal the form token, but it cannot serve as the MAC of a session: that always covers more than these 32 bytes.
         Some(ValidSession { principal: principal.to_owned(), form_token: blake3::keyed_hash(key, signature), end })
     }
 }
 
-/// The MAC of a session. It covers the token of the principal, so a session ends with it, also if another principal
-/// gets the same name.
+/// The MAC of a session. It covers the hash of the principal's token. So the session becomes invalid when the token is revoked
+/// or replaced, even if a new principal gets the same name.
 fn mac(key: &[u8; 32], token_hash: &[u8; 32], content: &[u8]) -> Hash {
     blake3::keyed_hash(key, &[token_hash, content].concat())
 }
@@ -126,7 +128,7 @@ impl Guard {
             || headers.get("x-forwarded-proto").is_some_and(|scheme| scheme.as_bytes().starts_with(b"https"))
     }
 
-    /// The sessions of the browser that has sent these headers. `None`: nobody signs in at this node.
+    /// Creates and verifies sessions for a request with these headers. `None`: the node runs without security.
     pub(crate) fn sessions<'a>(
         &'a self,
         headers: &HeaderMap,

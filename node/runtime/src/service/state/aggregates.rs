@@ -1,5 +1,5 @@
-//! The encoded aggregates of a partition, by key. Recent changes are in memory, the rest is in the table of a
-//! checkpoint.
+//! The encoded aggregates of a partition, by key; each is a *row*. Recent changes are in memory. The other rows are in the *table*,
+//! a sorted, immutable file that belongs to a checkpoint (the stored state from which a replica restarts).
 //!
 //! ```text
 //!   get ─▶ recent ─ not found ─▶ frozen ─ not found ─▶ table
@@ -28,7 +28,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 pub(crate) struct Aggregates {
     table: Option<Table>,
     frozen: Layer,
-    /// Number of the last copy with a new table. Its rows include those of earlier copies that are still frozen.
+    /// Number of the last `freeze` that began a new table. That table also gets the rows of earlier freezes that are not written yet.
     freezes: u64,
     recent: Layer,
     sum: u64,
@@ -36,14 +36,14 @@ pub(crate) struct Aggregates {
     bytes: u64,
 }
 
-/// A checkpoint without a new table contains the changes since the last table: up to an eighth of that table, but no
-/// more than this many bytes, or up to the configured limit if that is higher.
+/// A checkpoint that writes no new table carries the changes since the last table. They may reach an eighth of the table's size,
+/// capped at this many bytes. A higher configured limit takes precedence.
 const MAX_CARRIED: u64 = 256 << 20;
 
 /// The first byte of the keys of rows that are no aggregates. No UTF-8 text has it, so they follow all aggregates.
 pub(crate) const OTHER_ROWS: u8 = 0xff;
 
-/// The rows that share the table with the aggregates, as far as they decide when it is written again.
+/// Describes the other rows in the table (executed commands), so that `freeze` can decide whether to write a new table.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OtherRows {
     /// Approximate size of the rows that are still needed.
@@ -62,8 +62,8 @@ struct Layer {
     bytes: u64,
 }
 
-/// A key with a copy of its first 16 bytes, in the order of its text. Most comparisons of a search end there, and do not wait for the
-/// memory of the text.
+/// A key with an inline copy of its first 16 bytes. It sorts like its text. The copy decides most comparisons, which saves a cache
+/// miss on the text.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct RowKey<T> {
     prefix: u128,
@@ -203,14 +203,14 @@ impl Aggregates {
         self.table.as_ref()
     }
 
-    /// The changes since the last copy with a new table. A checkpoint stores them beside its table. `None`: removed.
+    /// The changes since the last `freeze` that began a new table. A checkpoint stores them beside its table. `None`: removed.
     pub(crate) fn recent(&self) -> impl Iterator<Item = (&Arc<str>, Option<&Arc<[u8]>>)> {
         self.recent.rows.iter().map(|(key, value)| (&key.text, value.as_ref()))
     }
 
-    /// Copies the aggregates for a checkpoint. They go to a new table if at least `limit` bytes have changed, and at
-    /// least an eighth of the table or 256 MiB. So the bytes written stay proportional to the bytes changed. They also do
-    /// if most of the table is deleted, which takes few bytes of changes.
+    /// Copies the aggregates for a checkpoint. They go to a new table if at least `limit` bytes have changed, and at least an eighth
+    /// of the table or 256 MiB. So the bytes written stay proportional to the bytes changed. A new table is also written if most
+    /// rows of the old one are deleted, because deletions count as only a few changed bytes.
     pub(crate) fn freeze(&mut self, limit: u64, others: OtherRows) -> TableImage {
         let table_bytes = self.table.as_ref().map_or(0, Table::bytes);
         let max_carried = (table_bytes / 8).min(MAX_CARRIED);
@@ -227,7 +227,7 @@ impl Aggregates {
         if self.frozen.rows.is_empty() {
             self.frozen = std::mem::take(&mut self.recent);
         } else {
-            // The table of an earlier copy is not written yet, or could not be.
+            // The table of an earlier freeze is not written yet, or writing it has failed.
             for (key, value) in std::mem::take(&mut self.recent).rows {
                 self.frozen.set(key.text, value);
             }
@@ -236,8 +236,8 @@ impl Aggregates {
         TableImage::New(self.freezes, Box::new(self.walk("").map(encode_row)))
     }
 
-    /// Uses the table with the rows of this copy. Returns the data that it replaces, to be dropped. If there is a later
-    /// copy, that is the table itself, because it lacks some of the frozen rows.
+    /// Switches to the table that was written for this freeze. Returns the replaced data, for the caller to drop. After a later
+    /// freeze the table lacks some of the frozen rows, so it is returned unused.
     pub(crate) fn table_written(&mut self, freeze: u64, table: Table) -> impl Send + use<> {
         if freeze != self.freezes {
             return (Layer::default(), Some(table));

@@ -1,8 +1,11 @@
-//! States that another build has stored.
+//! Converts and checks states that another build (another executable) of the service has stored.
 //!
-//! If events were deleted, each replica migrates its own base, and applies the log after it. Their bases are at different
-//! entries, so the results may differ. The leader then copies its state into the log, part by part between commands. An
-//! aggregate depends only on its own events and on the state of the partition, so a part that was copied stays equal.
+//! After a change of the state version, a replica normally rebuilds its state from all events. If old events were deleted, it
+//! migrates its *base* instead, the checkpoint after which its log begins. The bases of the replicas are at different entries, so
+//! the results may differ. The leader then copies its state into the log, in parts between commands. A copied part stays equal on
+//! all replicas, because an aggregate depends only on its own events and on the state of the partition.
+//!
+//! `Lineage` says whether a state is exact (comparable between replicas), migrated, or being replaced by such a copy.
 use super::{State, aggregates::Aggregates};
 use crate::service::{CodecError, Service, Storable};
 use corduroy_log::Table;

@@ -1,4 +1,6 @@
-//! The state of a service's partition: the result of applying its log. Pure. Clones share memory.
+//! The state of a service's partition, which results from applying its log: aggregates (states by key), timers, pending effects
+//! (calls to the outside), dead letters (inputs that failed), and *parked* inputs, which wait behind a dead letter with their key.
+//! No I/O. Clones share memory.
 //!
 //! This file treats aggregates as bytes, so it is compiled once. `typed` has the methods that need the types of a service, and
 //! `migration` those for states of other builds.
@@ -285,7 +287,7 @@ impl State {
         self.aggregates.bytes()
     }
 
-    /// The table that contains the aggregates which have not changed lately.
+    /// The checkpoint's table: the sorted file with the aggregates that have not changed lately.
     pub(crate) fn table(&self) -> Option<&Table> {
         self.aggregates.table()
     }
@@ -311,7 +313,7 @@ impl State {
         self.time = time;
     }
 
-    /// Applies a step, except for its events.
+    /// Applies a step (the stored results of one input), except for its events.
     pub(crate) fn apply_step(&mut self, step: &pb::Step) {
         match step.cause.as_ref() {
             Some(Cause::Timer(id) | Cause::Effect(id)) => self.remove_timer(*id),
@@ -463,7 +465,7 @@ impl State {
         }
     }
 
-    /// Fills an empty state with all that a checkpoint has beside the state of the partition. It decodes no aggregate.
+    /// Fills an empty state from a checkpoint, except for the field `partition`. It decodes no aggregate.
     fn with_stored_rows(self, encoded: &pb::ServiceState, table: Option<Table>) -> Result<Self, CodecError> {
         let mut state = State {
             event_format: encoded.writer.unwrap_or_default().event_format,
@@ -501,7 +503,7 @@ fn queue_of(timer: &pb::Timer) -> Option<EffectQueue> {
     timer.effect.as_ref().map(|effect| EffectQueue { effect: effect.name.clone(), name: effect.queue.clone() })
 }
 
-/// Effects have no order, so their dead letters block nothing.
+/// The key whose later inputs wait behind this dead letter. `None` for an effect, because effects have no order.
 fn blocked_key(letter: &pb::DeadLetter) -> Option<Arc<str>> {
     letter.input.as_ref().filter(|input| input.effect.is_none()).map(|input| input.key.as_str().into())
 }

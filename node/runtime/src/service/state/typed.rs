@@ -1,4 +1,5 @@
-//! The methods of a [`State`] that need the types of its service: they read aggregates, and apply events to them.
+//! The methods of a [`State`] that need the types of its service: they read aggregates, and apply events to them. A *row* is the
+//! stored bytes of an aggregate. A *seeded* aggregate was created as part of a range of keys, and may have no row.
 use super::{State, aggregates::Row};
 use crate::service::{At, CodecError, Service, Storable as _, check_unchanged, checked, encoded};
 use corduroy_log::Table;
@@ -51,7 +52,7 @@ impl State {
         self.effective::<S>(key, self.row(key).as_deref())
     }
 
-    /// The state of the aggregate that has this row, or none.
+    /// The state of an aggregate, given its row if it has one. A seeded state takes precedence.
     pub(crate) fn effective<S: Service>(&self, key: &str, row: Option<&[u8]>) -> Option<S::State> {
         let stored = row.map(decoded::<S>);
         S::seeded(self.partition::<S>(), key, stored.as_ref()).or(stored)
@@ -107,8 +108,8 @@ impl State {
         let concerned = S::concerns(key, event);
         let is_own = concerned.contains(&one);
 
-        // An event that does not concern the aggregate it was emitted for may concern a whole range. Then only a change
-        // of the state shows whether it concerns this one.
+        // If an event does not concern its own key, it may seed a whole range of aggregates. To find out whether `one` is among
+        // them, compare its state before and after the event.
         let bytes_of = |state: &State| state.get::<S>(one).as_ref().map(encoded);
         let before = (!is_own && !concerned.contains(&key)).then(|| bytes_of(self));
         self.evolve::<S>(Some(one), &mut once((key, event)), encoded);
@@ -155,8 +156,8 @@ impl State {
     }
 }
 
-/// This code has encoded the bytes. Those in a checkpoint were decoded once when it was restored, and those in a table are
-/// protected by checksums.
+/// Decodes a row, which cannot fail: this code has encoded it. Rows of a checkpoint were decoded once when it was restored, and rows
+/// of a table are protected by checksums.
 fn decoded<S: Service>(row: &[u8]) -> S::State {
     S::State::from_stored(row).expect("a state that was encoded")
 }

@@ -1,4 +1,5 @@
-//! What all simulators share: running seeds, reporting a failure, and shrinking it.
+//! What all simulators share: running seeds, reporting a failure, and *shrinking* it to a smaller plan that still fails. A *plan* is
+//! all that a seed decides: sizes, faults and operations. A *tally* counts what happened in a run.
 //!
 //! ```text
 //!   seed ─▶ Simulator::draw ─▶ plan ─▶ Simulator::run ─▶ tally ─▶ sum of all seeds: did enough happen?

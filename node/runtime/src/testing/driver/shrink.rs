@@ -1,8 +1,8 @@
-//! Shrinks a failing plan.
+//! Shrinks the plan of a failed simulation (its operations and faults): removes parts of it for as long as the run still fails.
 use super::{Failure, Simulator};
 
-/// Looks for a smaller plan, with at most `runs` runs. The result breaks the same invariant, because a violation of
-/// another one may be another defect, or only show that little is left of the run.
+/// Looks for a smaller plan, with at most `runs` runs. A smaller plan is kept only if it breaks the same invariant. A different
+/// violation may come from a different defect, or from shrinking itself, which may have removed operations that a check relies on.
 pub fn shrink<S: Simulator>(simulator: &S, plan: S::Plan, failure: Failure, runs: u32) -> (S::Plan, Failure) {
     let mut shrinker = Shrinker { simulator, plan, failure, runs, has_shrunk: true };
     while std::mem::take(&mut shrinker.has_shrunk) {

@@ -208,7 +208,8 @@ impl Fault {
         while sim.is_alive(node) && sim.elapsed() < deadline {
             sim.sleep(MS).await;
         }
-        // An idle node has not reached that write. It must not die at it after the fault.
+        // An idle node may not have reached that write. Disarm the crash, so that it does not happen after the fault, and kill the
+        // node now.
         if sim.is_alive(node) {
             sim.kill_at(node, u64::from(u32::MAX));
             run.cluster().kill(node);

@@ -1,8 +1,9 @@
-//! Stale command batches. A deposed leader, or a second executor that does not know of the first, proposes a batch
-//! again: in the same term, in a later term, or behind a gap. None of them may take effect.
+//! Injects stale *command batches* (the log entries with a leader's decisions), as a deposed leader or a second leader loop might
+//! propose them: repeated in the same term, left over from an earlier term, or with a gap in their numbers. None of them may take
+//! effect.
 //!
-//! With all other faults Raft prevents most of this. Here the batches do reach the log, so its fences must reject them
-//! (R47).
+//! Under other faults, Raft stops most such batches. Here they do reach the log, so every replica must reject (*fence*) them: a
+//! batch counts only in the term in which it was decided, and only as the next one of that term (R47).
 use crate::testing::SimServices;
 use corduroy_log::{
     CommandBatch, Log, LogError, Term, WriteOutcome,

@@ -1,4 +1,5 @@
-//! What has happened in a run, from the entries that replicas apply: as lines for people, and as data for invariants.
+//! What has happened in a run, taken from the entries that replicas apply: a timeline for people, and data for invariants. An entry
+//! consists of *steps*, each of which is one input of a service with its results.
 use super::plan::{EffectFault, SentCommand};
 use crate::{
     Registry,

@@ -1,4 +1,5 @@
-//! What a seed decides. Actions and faults have fixed times, so that removing one does not move the others.
+//! The *plan* of a simulation run, drawn from its seed: the actions of clients, and the faults. Each has a fixed time, so that
+//! removing one, to shrink a failing run, does not move the others.
 use super::Script;
 use crate::{
     Registry,

@@ -1,4 +1,5 @@
-//! Executes a plan.
+//! Executes a plan (the client actions and faults that a seed has drawn) on three simulated nodes. Fakes replace the *effects*, the
+//! program's calls to the outside. Long waits are *skipped*: the clocks jump from one timer to the next.
 use super::{
     history::{History, shown},
     plan::{Action, Disturbance, EffectFault, NODES, Plan},
@@ -309,7 +310,7 @@ impl Run<'_> {
 
         fault.inject(self, node).await;
 
-        // A cluster needs to tolerate only one wrong clock, and the next fault may hit another node.
+        // Correct this node's clock: a cluster has to tolerate only one wrong clock, and the next fault may hit another node.
         self.sim.world().synchronize_clock(node);
         self.set_clock_error(node, 0);
     }

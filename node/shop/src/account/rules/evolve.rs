@@ -28,7 +28,7 @@ pub(crate) fn evolve(state: &mut Option<pb::Account>, event: &pb::CustomerEvent,
         change_order(account, change);
     }
 
-    // Earlier seeds are now included in the stored account.
+    // The stored account now includes all earlier seeds (bulk resets, see `seeds.rs`), so they must not be applied again.
     account.seed = account.seed.max(at.offset.saturating_add(1));
 }
 

@@ -9,8 +9,8 @@
 //! All readers see the events of a customer in the same order. An aggregate is the account of a customer. Its key is
 //! the customer id, which is also the user id in the payment service. No other service waits for this one.
 //!
-//! An account has the latest orders and the offsets of the latest events. The events themselves are records of this
-//! service's topic. Seeding users or orders adds no customer events: the partition stores each seed as a range.
+//! An account has the latest orders and the offsets of the latest events. The events themselves are records of this service's topic. A
+//! seed, which creates users or orders in bulk, adds no customer events: the partition stores it as a range of ids.
 //!
 //! - `route`: maps events of other services to customers. `evolve`: applies events to accounts. `seeds`: seeded users
 //!   and orders.

@@ -1,6 +1,7 @@
 //! Maps events of other services to the customers they concern.
 //!
-//! Requests of an order to other services and its internal events are left out. Customers get the results.
+//! An event becomes a `Note`, the command that appends it to the customer's history. A seed, which creates users or orders in bulk, goes
+//! to all partitions. The requests of an order to other services and its internal events are left out: customers see only the results.
 use super::{Account, SEED};
 use crate::order::rules::subjects;
 use corduroy::service::{EventPosition, Recipients, Sources, Unreadable};

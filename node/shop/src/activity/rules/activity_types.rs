@@ -1,4 +1,4 @@
-//! The types of activity.
+//! The types of activity: the kinds of order events that are counted per day.
 
 /// A type of activity. Never change or reuse its number: it is stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -111,8 +111,8 @@ impl Activity {
     }
 }
 
-/// Number of seeded orders to count for one partition of the order service. The exact number would need a hash of each
-/// id, so the orders are divided equally. The sum over all partitions is exact.
+/// Number of seeded (bulk-created) orders to count for one partition of the order service. The exact number would need a hash of each id,
+/// so the orders are divided equally. The sum over all partitions is exact.
 fn share(seeded: &order::OrdersSeeded) -> u64 {
     let partitions = u64::from(seeded.partitions.max(1));
     let extra = u64::from(u64::from(seeded.partition) < seeded.orders % partitions);

@@ -1,5 +1,5 @@
-//! HTTP routes of campaigns and their events. The handlers take a [`Kind`], because both
-//! are read and changed in the same way.
+//! HTTP routes of marketing campaigns and their events, such as a night sale. Both are called entries. They are read and changed in the
+//! same way, so the handlers take a [`Kind`].
 //!
 //! By default a node answers from its own replica without asking a majority, since responses may be cached anyway. It
 //! gets newer data if the session or the request requires that, and for its first response after a start. Lists are
@@ -45,7 +45,7 @@ pub(crate) fn routes(max_age: Duration) -> Routes {
         .merge(campaigns.with_state(Resource { kind: Kind::Campaign, max_age }))
         .merge(events.with_state(Resource { kind: Kind::Event, max_age }))
         .path_parameter("id", &json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX, "examples": [0] }));
-    // The reference systems serve campaigns under two names.
+    // The reference systems, whose APIs the shop reimplements (`docs/shop/coverage.md`), serve campaigns under two names.
     for rest in ["", "/live", "/{id}", "/{id}/events"] {
         routes = routes.alias(&format!("/event-campaigns{rest}"), &format!("/campaign-events{rest}"));
     }

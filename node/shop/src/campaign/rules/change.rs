@@ -1,4 +1,4 @@
-//! Commands of clients: create, change and delete entries.
+//! Commands of clients: create, change and delete entries. An entry is a campaign or one of its events, such as a night sale.
 //!
 //! Versions are checked here, where commands are executed one after the other. So no other change can come between the
 //! check and the change.

@@ -1,4 +1,4 @@
-//! Checks of campaigns and events.
+//! Validates an entry, which is a campaign or one of its events: its name, its dates, and the version that a change expects.
 use corduroy::service::Refusal;
 use corduroy_shop_proto::campaign as pb;
 
@@ -20,7 +20,7 @@ pub(crate) fn check(entry: &pb::Entry) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Name of the first date of an event that is outside of its campaign (INV-30).
+/// An event must lie within the dates of its campaign (INV-30). Returns the name of the first date that does not.
 pub(crate) fn date_outside(event: &pb::Entry, campaign: &pb::Entry) -> Option<&'static str> {
     if event.start < campaign.start {
         Some("start")

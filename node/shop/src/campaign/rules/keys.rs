@@ -1,4 +1,4 @@
-//! Keys of campaigns and events. Ids have 20 digits in keys, so that keys sort like the ids.
+//! Keys of entries: campaigns and their events, such as a night sale. Ids have 20 digits in keys, so that keys sort like the ids.
 //!
 //! ```text
 //!   c/<campaign>                a campaign

@@ -1,4 +1,4 @@
-//! The campaign service: campaigns, their events, and when they are live.
+//! The campaign service: marketing campaigns, their events (such as a night sale, not events of the log), and when they are live.
 //!
 //! ```text
 //!   none ──create──▶ entry, version 1 ──replace, patch──▶ version + 1 ──delete──▶ deleted, a campaign with its events

@@ -1,4 +1,5 @@
-//! When an entry is live. Announces its start and its end with events, by durable timers.
+//! Tells when an entry (a campaign or one of its events) is live, and announces its start and its end in the log, by durable timers. The
+//! stored phase of an entry records which of the two were already announced.
 //!
 //! ```text
 //!   created, changed ─▶ timer for the next start or end ─ due ─▶ event Started, Ended, or both if late ─▶ next timer
@@ -16,7 +17,7 @@ pub fn is_live(entry: &pb::Entry, now: u64) -> bool {
     entry.start <= now && now <= entry.end
 }
 
-/// The next time at which an entry becomes live, or the last at which it is. `None`: it has ended.
+/// The start of an upcoming entry, or the end of a live one. `None`: it has ended.
 pub fn next_change(entry: &pb::Entry, now: u64) -> Option<u64> {
     if now < entry.start { Some(entry.start) } else { (now <= entry.end).then_some(entry.end) }
 }

@@ -1,4 +1,7 @@
 //! Applies events to the delivery of an order.
+//!
+//! A delivery has the state of the order's latest checkout attempt; events of earlier attempts are ignored. The incarnation tells apart
+//! orders that had the same id: it is the offset of the event that created the order.
 use corduroy::service::At;
 use corduroy_shop_proto::delivery::{self as pb, Status, event::Event};
 use std::cmp::Ordering;

@@ -6,7 +6,8 @@
 //!    └──schedule without a hold ─────────────┘
 //! ```
 //!
-//! Orders request a hold only if the capacity per day is limited (`delivery.capacity_per_day`).
+//! A hold reserves a slot during a checkout attempt, and a void releases it. Orders request a hold only if the capacity per day is
+//! limited (`delivery.capacity_per_day`).
 //!
 //! An aggregate is the delivery of an order; its key is the order id. Its state is that of the latest checkout attempt:
 //! delayed requests of earlier attempts do not change it. A void is always answered, even if there is no hold, because

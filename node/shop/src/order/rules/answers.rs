@@ -1,4 +1,5 @@
-//! Handles the answers of participants to requests for holds and for releases.
+//! Advances a checkout when a participant (payment, stock or delivery) answers a request for a hold or for its release. A hold is a
+//! reservation of money, items or a delivery slot. A voided hold is one that was released.
 use super::{checkout, evolve, release, status, work::Work};
 use crate::settings::Settings;
 use corduroy_shop_proto::order as pb;
@@ -8,7 +9,8 @@ use std::time::Duration;
 /// Time until an answer is handled again, if the next service to ask is not known yet.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Handles an answer. An answer to another attempt has no effect, and neither does a repeated one.
+/// Handles an answer. A repeated answer has no effect. Neither has one for another attempt, or for an earlier order with the same id
+/// (another incarnation).
 pub(crate) fn answer(settings: &Settings, work: &mut Work<'_, '_>, answer: &pb::HoldAnswer) {
     let order = &work.order;
     if order.incarnation != answer.incarnation || order.attempt != answer.attempt {
@@ -32,8 +34,8 @@ pub(crate) fn answer(settings: &Settings, work: &mut Work<'_, '_>, answer: &pb::
             record(work, answer);
             release::proceed(work, step);
         }
-        // Participants void no hold without a request. If one did, the order would only record that, and a running
-        // attempt could not be confirmed any more: it would end at its deadline.
+        // Participants never void a hold without a request. If one did, the order would only record that. A running attempt could then
+        // not be confirmed, and would end at its deadline.
         _ => record(work, answer),
     }
 }

@@ -25,7 +25,7 @@ pub(crate) fn cancel(settings: &Settings, work: &mut Work<'_, '_>) -> Result<(),
     Ok(())
 }
 
-/// The caller waits for the end of the release.
+/// Marks the order to be cancelled once its reservations are released, and defers the reply until then.
 fn join(work: &mut Work<'_, '_>) {
     let cancel = work.cx.defer().map(|ticket| ticket.to_bytes()).unwrap_or_default();
     let order = work.key.to_owned();

@@ -1,4 +1,7 @@
 //! The checkout, from the beginning of an attempt to the confirmation of the order.
+//!
+//! An attempt asks the participants for holds (reservations), one after the other: payment, stock, and delivery if its capacity is
+//! limited. `answers.rs` handles their answers.
 use super::{
     lines, references, refusals,
     work::{self, Work},
@@ -134,7 +137,7 @@ pub(crate) fn confirm_if_held(settings: &Settings, work: &mut Work<'_, '_>) {
     }
 }
 
-/// Confirms the order. This is the pivot of the saga: all holds will now be posted.
+/// Confirms the order. From here on the saga cannot be rolled back: the participants will post all holds, that is, make them final.
 fn confirm(settings: &Settings, work: &mut Work<'_, '_>) {
     let before = work.order.clone();
     let is_all_held = before.holds.iter().all(|hold| hold.status() == HoldStatus::Held);

@@ -8,8 +8,8 @@ use corduroy::service::Refusal;
 use corduroy_shop_proto::order as pb;
 use pb::{Kind, Status, event::Event};
 
-/// Marks an order as delivered. Repeating this has no effect. The prices of items include the tax at an unknown rate,
-/// so the event of such an order has its total as both net and gross, and the VAT rate of its order date.
+/// Marks an order as delivered. Repeating this has no effect. The prices of items include tax at an unknown rate. So for an order for
+/// items, the event has the total as both net and gross, and the VAT rate of the order date.
 pub(crate) fn deliver(settings: &Settings, work: &mut Work<'_, '_>) -> Result<(), Refusal> {
     match work.order.status() {
         // The reply says that the order was delivered before. A request for the next order to deliver then chooses another.

@@ -1,4 +1,7 @@
 //! Applies events to orders, to their aliases and to the state of the partition, in the same way on every replica.
+//!
+//! An alias is a key whose state is only the id of an order (`references.rs`). A hold is a reservation that a checkout has requested from
+//! a participant: payment, stock or delivery. The incarnation of an order is the offset of the event that created it.
 use super::{lines, references, seed};
 use bytes::Bytes;
 use corduroy::service::At;

@@ -28,7 +28,7 @@ pub fn day_of(micros: u64) -> u64 {
     micros / 86_400_000_000
 }
 
-/// The index keys of an aggregate. Aliases have none.
+/// The index keys of an order. Aliases, which only point to an order, have none.
 pub(crate) fn of(state: &pb::State) -> Vec<IndexKey> {
     match &state.state {
         Some(State::Order(order)) => {

@@ -1,4 +1,5 @@
-//! The lines of an order. Added lines stay separate; only a checkout merges them, for the participants.
+//! The lines of an order: adds, removes, checks and totals them. Two lines for the same item stay separate in the order. A checkout
+//! merges them only in its requests to other services.
 use super::{
     refusals,
     work::{Work, reply_for},

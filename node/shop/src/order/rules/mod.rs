@@ -8,9 +8,10 @@
 //!                 Open ──cancel──▶ Cancelled
 //! ```
 //!
-//! The state of the saga is part of the order: which participants were asked for a hold, and what each has answered. So
-//! a new leader continues the saga from there. Until [`OrderConfirmed`](corduroy_shop_proto::order::OrderConfirmed) every
-//! hold can be released; after it every hold will be posted.
+//! The participants of a checkout are payment, stock and delivery. Each is asked for a hold: a reservation of money, items or a slot. The
+//! order stores which participants were asked and what each has answered, so a new leader continues the saga from there. Until
+//! [`OrderConfirmed`](corduroy_shop_proto::order::OrderConfirmed) every hold can be released; after it every hold will be posted (made
+//! final).
 //!
 //! - `references`: order references, and the keys of aliases. `status`: the names of a status, the status of holds, and
 //!   totals. `index`: indexes of orders.

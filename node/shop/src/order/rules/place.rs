@@ -1,4 +1,5 @@
-//! Places orders, for a net amount or for items. This needs only the partition of the order (INV-8).
+//! Places orders, for a net amount or for items. This needs only the partition of the order, so it works while all other services are
+//! down (INV-8).
 use super::{
     Order, checkout, lines, references, refusals,
     work::{self, Work},

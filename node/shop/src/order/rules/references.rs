@@ -1,4 +1,5 @@
-//! References and aliases of orders. Ids contain no slash, so an alias cannot be mistaken for an id.
+//! References and aliases of orders. A reference, such as `OS000017-ORD`, is the order number as people see it. An alias is a key of the
+//! order service whose state is only the id of an order. Ids contain no slash, so the key of an alias cannot be mistaken for an id.
 
 /// Key prefix of the aliases of confirmed orders that are not delivered yet. The first one is delivered next.
 pub const DUE: &str = "due/";
@@ -10,7 +11,7 @@ pub fn order_ref(number: u64) -> String {
     format!("OS{number:06}-ORD")
 }
 
-/// The order number in a reference, which is read in upper and lower case. `None`: the text is not a reference.
+/// The order number in a reference. Case is ignored. `None`: the text is not a reference.
 pub fn parse_ref(text: &str) -> Option<u64> {
     let digits = text.get(2..)?.get(..text.len().checked_sub(6)?)?;
     let number = digits.parse().ok()?;
@@ -35,8 +36,8 @@ pub fn due_key(order_date: u64, order: &str) -> String {
     format!("{DUE}{order_date:016x}/{order}")
 }
 
-/// The number of the next order in a partition with `counter` numbered orders. Each partition uses every n-th number,
-/// so they are unique (INV-6). `None`: no number is left.
+/// The number of the next order in a partition with `counter` numbered orders. Each of n partitions uses every n-th number, so order
+/// numbers are unique over all partitions (INV-6). `None`: no number is left.
 pub(crate) fn number(counter: u64, partition: u32, partitions: u32) -> Option<u64> {
     counter.checked_mul(u64::from(partitions.max(1)))?.checked_add(u64::from(partition))?.checked_add(1)
 }

@@ -1,4 +1,4 @@
-//! The refusals of the order service. Clients rely on their names and fields.
+//! The refusals of the order service: the errors with which it rejects commands. Clients rely on their names and fields.
 use super::status::StatusNames;
 use corduroy::service::Refusal;
 use corduroy_shop_proto::order as pb;

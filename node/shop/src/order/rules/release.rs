@@ -1,4 +1,4 @@
-//! Releases the holds of a failed checkout attempt.
+//! Rolls back a failed checkout attempt: releases its holds, the reservations at the participants (payment, stock and delivery).
 //!
 //! Holds are released in the reverse order of their requests, and each step waits until the one before it is
 //! acknowledged. So a client that sees its money again also sees the stock again. All requested holds are released,

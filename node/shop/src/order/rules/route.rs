@@ -1,4 +1,7 @@
 //! Turns events of other services into commands for orders: answers to requests for holds, and issued vouchers.
+//!
+//! A hold is a reservation for one checkout attempt, at a participant: payment, stock or delivery. The incarnation in its id tells apart
+//! orders that had the same id.
 use super::{Order, work};
 use corduroy::service::{EventPosition, Recipients, Sources, Unreadable};
 use corduroy_shop_proto::{delivery, order as pb, payment, stock, voucher};

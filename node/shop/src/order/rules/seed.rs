@@ -2,6 +2,9 @@
 //!
 //! A seeded order is computed when it is read, and stored when it changes. Every partition reserves a number for each
 //! order of the seed, including those of other partitions, so that the id follows from the number.
+//!
+//! An alias is a key that only points to an order (`references.rs`). The incarnation of an order is the offset of the event that created
+//! it, so a stored order with an incarnation below the offset of a seed is older than that seed.
 use super::{Order, references, refusals, work};
 use crate::ids;
 use corduroy::service::{At, Decide, Head, Refusal, Row, partition_of};
@@ -26,8 +29,8 @@ const MAX_ENDED: usize = 2_000;
 /// Creates the orders "0" to n-1 and replaces existing ones. Running checkout attempts of replaced orders end, and the
 /// participants release their holds when they read the event.
 ///
-/// The event lists the replaced orders and their aliases, to delete them. If there are too many, the rest of the orders
-/// stay stored without effect ([`seeded`]), and a timer deletes the rest of the aliases: a seed without orders.
+/// The event lists the replaced orders and their aliases, so that applying it deletes them. If they do not all fit, the remaining orders
+/// stay stored, but [`seeded`] hides them. A timer then deletes the remaining aliases, by sending a seed with zero orders.
 pub(crate) fn seed(head: &Head<'_, Order>, seed: &pb::Seed, cx: &mut Decide<'_, Order>) -> Result<(), Refusal> {
     check(seed)?;
     let partition = cx.place().partition;

@@ -1,9 +1,11 @@
 //! The status of an order: its names, the step of its checkout, and the status of its holds. Also its total.
+//!
+//! A hold is a reservation that a checkout has requested from a participant: payment, stock or delivery.
 use corduroy_shop_proto::order as pb;
 use pb::{HoldStatus, Participant, Status};
 
-/// The names of a status. S1, S2 and S3 are reference systems (`docs/shop/coverage.md`). Each has its own names, and the
-/// routes that were taken from a system use them.
+/// The names of a status. S1, S2 and S3 are reference systems: applications whose HTTP APIs the shop reimplements
+/// (`docs/shop/coverage.md`). Each has its own names for the statuses, which its routes use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatusNames {
     /// In Corduroy's own routes, such as `/orders/detail`, `/sagas` and `/accounts`, and in errors.
@@ -63,7 +65,7 @@ pub fn total(order: &pb::Order) -> i64 {
 pub fn hold_status(order: &pb::Order, participant: Participant) -> HoldStatus {
     let holds = order.holds.iter().filter(|hold| hold.participant() == participant);
     let holds: Vec<HoldStatus> = holds.map(pb::Hold::status).collect();
-    // The first of these statuses that any hold has decides.
+    // Precedence: refused, then voided, then asked. The result is `Held` only if all holds are held.
     let first =
         [HoldStatus::Refused, HoldStatus::Voided, HoldStatus::Asked].into_iter().find(|one| holds.contains(one));
     first.unwrap_or(if holds.is_empty() { HoldStatus::Asked } else { HoldStatus::Held })

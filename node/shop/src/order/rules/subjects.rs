@@ -1,4 +1,4 @@
-//! The names of order events in notifications.
+//! Subjects: the names under which order events are sent to clients of `/notifications`.
 use corduroy_shop_proto::order::event::Event;
 
 /// The name of an event in notifications, with its aliases.

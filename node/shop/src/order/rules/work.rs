@@ -1,4 +1,6 @@
-//! The unit of work: an order during one decision.
+//! `Work`: a working copy of an order while one command is decided, with helpers for its events, its timer and its replies.
+//!
+//! A ticket is the stored id of a command whose reply was deferred, such as a checkout that waits for its outcome.
 use super::Order;
 use bytes::Bytes;
 use corduroy::service::{At, CommandId, Decide, Head, Refusal};
@@ -65,7 +67,8 @@ impl<'w, 'd> Work<'w, 'd> {
         refuse_to(tickets, refusal, self.cx);
     }
 
-    /// Adds the positions of the participants' answers to the reply: later reads of the client then see the holds.
+    /// Adds the log positions at which payment, stock and delivery answered to the client's session token. Its later reads then see what
+    /// these services have reserved or released.
     pub fn add_hold_positions(&mut self) {
         // Position 0: the participant has not answered.
         for hold in self.order.holds.iter().filter(|hold| hold.position > 0) {

@@ -1,4 +1,6 @@
-//! Applies events to accounts.
+//! Applies events to accounts. A hold is an amount reserved for an order; it is later posted (spent) or voided (returned). A tombstone
+//! remembers a voided or refused hold, so that a delayed request for it is refused. A seed creates users in bulk, and is stored as a
+//! range of ids.
 //!
 //! **Invariant** (INV-10): available + held + spent = deposited, each at least 0, and `held` is the sum of the holds
 //! that are not voided.
@@ -93,7 +95,7 @@ pub(crate) fn add_seed(partition: &mut pb::Partition, seeded: &pb::AccountsSeede
     }
 }
 
-/// The account that the latest seed gives a user. `None`: there is no such seed, or the account changed since.
+/// The account that the latest seed gives a user. `None`: no seed covers the user, or the stored account already includes that seed.
 pub(crate) fn seeded(partition: &pb::Partition, key: &str, stored: Option<&pb::Account>) -> Option<pb::Account> {
     let user = ids::decimal(key)?;
     let range = partition.seeds.iter().rev().find(|range| user < range.users)?;

@@ -23,7 +23,7 @@ use corduroy_shop_proto::{
     payment::{self as pb, command::Command, event::Event},
 };
 
-/// The key of events that concern many users.
+/// The key of the events of seeds, which create many users at once.
 const SEED: &str = "seed";
 
 /// The rules of the payment service. An aggregate is the account of a user; its key is the user id.

@@ -1,4 +1,5 @@
-//! Applies events to items and holds.
+//! Applies events to items and holds. A hold reserves items for an order; it is later posted (sold) or voided (free again). A seed
+//! creates or resets items in bulk, and is stored as a range of ids.
 //!
 //! **Invariant** (INV-14): free + held + sold = added, each at least 0, and `held` is the sum of the lines that were
 //! reserved since the latest seed of the item.
@@ -94,7 +95,7 @@ pub(crate) fn add_seed(partition: &mut pb::Partition, seeded: &pb::ItemsSeeded, 
     }
 }
 
-/// The item that the latest seed gives. `None`: there is no such seed, or the item changed since.
+/// The item as the latest seed creates it. `None`: no seed covers the item, or the stored item already includes that seed.
 pub(crate) fn seeded(partition: &pb::Partition, key: &str, stored: Option<&pb::State>) -> Option<pb::State> {
     let number = ids::decimal(key)?;
     let range = partition.seeds.iter().rev().find(|range| number < range.items)?;

@@ -1,4 +1,6 @@
-//! Decides on holds. A hold has all lines of an order whose items are in this partition.
+//! Decides on holds. A hold reserves, for one checkout attempt, all lines of an order whose items are in this partition. It is later
+//! posted (sold) or voided (released). A voided or refused hold stays for a day as a tombstone, so that a delayed request for it is
+//! refused.
 use super::{Stock, emit, item_of};
 use corduroy::service::{Decide, Head};
 use corduroy_shop_proto::stock::{self as pb, command::Command, event::Event, state};
@@ -10,7 +12,8 @@ use std::{
 /// How long a voided or refused hold is remembered, in log time.
 const TOMBSTONE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The key of a hold. It cannot be the key of an item, because item ids have no slash.
+/// The key of a hold. It cannot be the key of an item, because item ids have no slash. The incarnation tells apart orders that had the
+/// same id.
 pub(crate) fn key_of(id: &pb::HoldId) -> String {
     format!("hold/{}/{}/{}", id.order, id.incarnation, id.attempt)
 }
@@ -77,7 +80,8 @@ fn forget_later(head: &Head<'_, Stock>, key: &str, id: &pb::HoldId, cx: &mut Dec
     }
 }
 
-/// The end of a hold, without the lines of items that were seeded since: the seed has reset their held quantity.
+/// The content of the event that posts or voids a hold. It leaves out items that were seeded (reset in bulk) since the hold, because the
+/// seed has reset their held quantity.
 fn settled(head: &Head<'_, Stock>, id: &pb::HoldId, hold: pb::Hold, cx: &Decide<'_, Stock>) -> pb::StockSettled {
     let is_current = |line: &pb::Line| item_of(head, &line.item).is_some_and(|item| item.seed == line.seed);
     let lines = hold.lines.into_iter().filter(is_current).collect();

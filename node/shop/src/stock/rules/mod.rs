@@ -6,9 +6,9 @@
 //!          void before its hold ──────────┴──────────▶ tombstone, kept for a day: a delayed hold is refused
 //! ```
 //!
-//! Items and holds are aggregates. The key of an item is its id. The key of a hold is
-//! `hold/{order}/{incarnation}/{attempt}`, which is no valid item id. One event of a hold changes the hold and all of
-//! its items. A void is always answered, even if there is no hold, because the order waits for the answer.
+//! Items and holds are aggregates. The key of an item is its id. The key of a hold is `hold/{order}/{incarnation}/{attempt}`, which is no
+//! valid item id; the incarnation tells apart orders that had the same id. One event of a hold changes the hold and all of its items. A
+//! void is always answered, even if there is no hold, because the order waits for the answer.
 //!
 //! - `holds`: decides on holds.
 //! - `evolve`: applies events to items and holds.
@@ -26,7 +26,7 @@ use corduroy_shop_proto::{
     stock::{self as pb, command::Command, event::Event, state},
 };
 
-/// The key of events that concern many items.
+/// The key of the events of seeds, which create many items at once.
 const SEED: &str = "seed";
 
 /// The rules of the stock service. An aggregate is an item or a hold.

@@ -1,4 +1,6 @@
 //! Messages about orders of other systems. These orders earn the same vouchers as orders of this shop.
+//!
+//! A strategy is a function that decides from the facts of an order whether it earns a voucher (`strategy.rs`).
 use super::{Voucher, key};
 use crate::settings::gross;
 use corduroy::service::{DeadLetterKind, Decide};
@@ -58,7 +60,7 @@ pub(crate) fn receive(message: &pb::Receive, cx: &mut Decide<'_, Voucher>) {
         Ok(facts) => {
             let key = key(&facts.order, &message.strategy);
             let consider = pb::Consider { facts: Some(facts), strategy: message.strategy.clone() };
-            // A later message must not replace this one.
+            // Each message gets its own timer name, so that a later message for the same order does not replace this timer.
             let name = format!("message-{:x}", cx.random());
             cx.timer_for(key, name).after(Duration::ZERO, pb::Command { command: Some(Command::Consider(consider)) });
         }

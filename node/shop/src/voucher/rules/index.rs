@@ -23,7 +23,7 @@ pub fn of_redeemed(redeemed: bool) -> IndexKey {
     IndexKey::new("redeemed", redeemed.to_string())
 }
 
-/// All index keys of a voucher. An alias has none.
+/// All index keys of a voucher. An alias, which only maps a code to its voucher, has none.
 pub(crate) fn of(state: &pb::State) -> Vec<IndexKey> {
     match &state.state {
         Some(State::Voucher(voucher)) => {

@@ -5,9 +5,9 @@
 //!                            └──not yet: again after 5 s and 25 s, then a dead letter
 //! ```
 //!
-//! The key of a voucher is an order and a strategy. So an order has at most one voucher per strategy, even if events
-//! are repeated or redriven, or a strategy is enabled again. A code contains the partition of its voucher, and an alias
-//! there has the key of the voucher.
+//! A strategy is a function that decides whether an order earns a voucher. The key of a voucher is an order and a strategy. So an order
+//! has at most one voucher per strategy, even if events are repeated or redriven, or a strategy is enabled again. A voucher's code
+//! encodes its partition. There, an alias (an aggregate whose key is the code) holds the key of the voucher.
 //!
 //! - `strategy`: decides which orders earn a voucher. `code`: voucher codes. `redeem`: redeems vouchers.
 //! - `inbox`: messages about orders of other systems. `index`: index keys of vouchers.

@@ -10,7 +10,7 @@ pub fn is_expired(voucher: &pb::Voucher, now: Timestamp) -> bool {
     voucher.expires_at != 0 && voucher.expires_at <= now.0 && voucher.redeemed_at == 0
 }
 
-/// Redeems the voucher with a code. `alias` is the key of the code.
+/// Redeems the voucher with a code. `alias` is the key under which the code points to its voucher.
 pub(crate) fn redeem(
     head: &Head<'_, Voucher>,
     alias: &str,

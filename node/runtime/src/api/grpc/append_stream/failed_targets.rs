@@ -1,4 +1,5 @@
-//! The targets of appends that failed on a stream before their partition was known. Pure.
+//! Remembers the targets (topic and optional partition) of appends that failed on a stream before their partition was known. The
+//! stream refuses later appends to these targets, so that they cannot overtake the client's retry of the failed one.
 use std::{
     collections::{HashMap, HashSet},
     fmt,

@@ -1,4 +1,5 @@
-//! The kinds of problems that every node has, and how a program describes its own.
+//! The built-in kinds of HTTP errors (RFC 9457 problems), and the type with which a program defines its own. A kind maps the
+//! name of an error, or of a service's refusal of a command, to an HTTP status, a gRPC code and a help page.
 use crate::config::ConfigError;
 use axum::http::StatusCode;
 use tonic::Code;
@@ -241,7 +242,7 @@ impl ProblemKind {
     pub const NO_QUORUM: Self = Self::new("no-quorum", StatusCode::SERVICE_UNAVAILABLE, "A partition has no leader",
         "A majority of its nodes is unreachable, or a new leader is being elected.", TRY_LATER);
 
-    /// The cluster is held.
+    /// The cluster is held: it was restored from a backup, and no operator has resumed it yet.
     pub const CLUSTER_HELD: Self = Self::new("cluster-held", StatusCode::SERVICE_UNAVAILABLE, "The cluster is held",
         "It was restored from a backup. Reads work, but services execute nothing until an operator has checked it.",
         "This request has changed nothing. Ask an operator to resume the cluster, and then repeat it.");

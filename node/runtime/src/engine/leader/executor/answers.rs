@@ -1,4 +1,5 @@
-//! Encodes the replies and refusals of a decision.
+//! Encodes the answers that a decision gives to commands: replies, and refusals (rejections for a business reason). They are stored
+//! in the log, so that a repeated command gets the same answer.
 use super::{Execution, Executor, plain_answer};
 use crate::service::{CodecError, CommandId, Outcome, Refusal, Reply};
 use corduroy_log::world::panic_message;

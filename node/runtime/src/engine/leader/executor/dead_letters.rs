@@ -1,5 +1,6 @@
-//! Dead letters: inputs that cannot be executed. Later inputs of the same key wait behind them, which is called
-//! *parked* (R58). Commands of an event are also parked if their command batch has no more room.
+//! Stores, *redrives* (executes again) and discards dead letters. An input that cannot be executed becomes a dead letter, and later
+//! events and timers with the same key are *parked*: they wait behind it (R58). Commands of an event are also parked if their batch
+//! has no more room.
 use super::{Executor, PoisonInput, StepResult, routing::route};
 use crate::service::{CommandId, DeadLetterKind, Refusal, Unreadable};
 use corduroy_log::Timestamp;
@@ -7,7 +8,8 @@ use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message as _;
 use std::time::Duration;
 
-/// Number of poison inputs to remember. Each is executed again soon after it failed.
+/// Number of poison inputs to remember: those that failed after they had changed the leader state. Each is executed again soon after
+/// it failed.
 const MAX_POISON: usize = 1024;
 /// Bytes of an error that a dead letter keeps.
 const MAX_ERROR: usize = 2048;
@@ -176,7 +178,7 @@ impl Executor {
 
         let error = shortened(error);
         let is_of_client = matches!(cause, Cause::Command(_));
-        // The text of a defect, such as a panic, is for operators.
+        // Do not show a client the text of a defect, such as a panic. Operators find it in the dead letter.
         let failed = match is_of_client && kind == DeadLetterKind::Fault {
             true => "the service failed".to_owned(),
             false => format!("the service failed: {error}"),

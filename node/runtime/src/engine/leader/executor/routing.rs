@@ -1,4 +1,5 @@
-//! Turns the event of a source into inputs. That needs no state, so the reader of the source does it, beside the leader loop.
+//! Turns an event of a *source* (another service or a topic that this service reads) into commands for the aggregates of this
+//! partition. That needs no state, so it runs in the task that reads the source, in parallel with the leader loop.
 use super::{Executor, STEP_BYTES, largest_input};
 use crate::{
     service::{AnyService, Place, Unreadable, text_key},

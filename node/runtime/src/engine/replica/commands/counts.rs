@@ -1,7 +1,9 @@
-//! How many keys of clients a partition has, who has them, and where their answers begin. The keys themselves are on disk.
+//! Counts the idempotency keys of clients in a partition, by *share* (the caller that a quota applies to). Also tracks the first log
+//! entry with one of their answers, which must not be purged. The keys themselves are on disk.
 //!
-//! Keys are counted in *slices* of their expiry times, and a slice ends with its last key. So a key counts, and keeps its answer in the
-//! log, for up to one slice longer than it is found.
+//! Keys with similar expiry times are counted together in a *slice*, which is dropped when its last key expires. So an expired key
+//! may still be counted, and its answer kept in the log, for up to the width of one slice. Times are *ages* of the partition: see
+//! the parent module.
 //!
 //! **Invariant**: the memory does not grow with the number of keys or of callers.
 //! **Invariant**: the count of a share is never too high, so no caller is refused for the keys of another one.
@@ -11,7 +13,8 @@ use std::collections::BTreeMap;
 
 /// Slices in the lifetime of a key. For a day, each has 15 minutes.
 const SLICES: u64 = 96;
-/// Shares that a slice counts. With more, each count is too low by at most one part in this many of all keys (Misra and Gries).
+/// Maximum number of shares that a slice counts. With more shares the counts are approximate (the Misra-Gries algorithm): each is
+/// too low by at most the number of keys divided by this.
 const MAX_SHARES: usize = 256;
 
 #[derive(Default)]
@@ -100,7 +103,7 @@ impl KeyCounts {
         self.live_slices(age).filter_map(|slice| slice.shares.get(&share)).sum()
     }
 
-    /// The age at which a share has fewer keys than at this one.
+    /// The next age after `age` at which the count of a share drops.
     pub(crate) fn next_expiry(&self, share: Share, age: u64) -> Option<u64> {
         self.live_slices(age).filter(|slice| slice.shares.contains_key(&share)).map(|slice| slice.last_expiry).min()
     }

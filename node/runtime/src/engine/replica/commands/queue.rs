@@ -1,4 +1,5 @@
-//! Commands in memory, in the order of their expiry.
+//! The executed commands whose idempotency keys a node has generated. They are kept only for minutes, so they stay in memory, in the
+//! order of their expiry. Expiry times are *ages* of the partition: see the parent module.
 use super::PastCommand;
 use crate::service::CommandId;
 use hashbrown::HashTable;

@@ -1,4 +1,5 @@
-//! Answered commands as rows of the table that has the aggregates. Like those, they pass three layers: recent, frozen and table.
+//! Stores answered commands of clients as rows of the checkpoint's *table*, the sorted file that also has the aggregates. A row
+//! passes three layers: *recent* (in memory), *frozen* (in memory, while a new table is written), and the table.
 //!
 //! The key of a row is [`OTHER_ROWS`] and the idempotency key. An expired row stays until the next table is written.
 //!
