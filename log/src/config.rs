@@ -2,12 +2,12 @@
 use crate::{
     address::NodeAddress,
     calls::Calls,
+    connection_audit::ConnectionAudit,
     error::OpenError,
     id::{ClusterId, NodeId},
     limits::{Limits, MAX_MEMBERS},
     partition::MachineFactory,
     peer::PROTOCOL_MAX,
-    refusals::ConnectionAudit,
     telemetry::Recorder,
     timing::{DiskTimeouts, Timing},
     world::OnHalt,

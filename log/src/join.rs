@@ -16,11 +16,11 @@
 use crate::{
     address::NodeAddress,
     config::JoinedNode,
+    connection_audit::ConnectionAudit,
     error::OpenError,
     halt::Halt,
     id::ClusterId,
     peer::{self, JoinFailure, PROTOCOL, PROTOCOL_MAX},
-    refusals::ConnectionAudit,
     wal::{
         Identity,
         recover::{disk_failed, io_error},

@@ -28,7 +28,7 @@ mod timing;
 
 mod halt;
 
-mod content;
+mod decoding;
 
 mod producer;
 
@@ -42,7 +42,7 @@ mod access;
 
 mod calls;
 
-mod refusals;
+mod connection_audit;
 
 mod stop;
 
@@ -101,6 +101,7 @@ pub use self::{
     address::NodeAddress,
     cluster::{CLUSTER_TOPIC, Move},
     config::{Config, JoinedNode},
+    connection_audit::{ConnectionAudit, ConnectionEvent},
     error::{FreeSpace, LogError, OpenError, Scope},
     halt::Halt,
     id::{ClusterId, LogId, NodeId, Offset, PartitionId, Term, Vote},
@@ -112,7 +113,6 @@ pub use self::{
         RetentionDelay, Role, check_cursor_name,
     },
     producer::{ProducerId, ProducerStamp},
-    refusals::{ConnectionAudit, ConnectionEvent},
     timing::{DiskTimeouts, Timing},
     topic::{TOPIC_NAME_BYTES, Topic, check_name, check_topic_name},
     vitals::ClusterTime,
@@ -129,7 +129,7 @@ pub use self::{
     batch::CommandBatch,
     calls::{CallError, Calls},
     cluster::LeaderSearch,
-    content::{ContentError, decode_exact},
+    decoding::{ContentError, decode_exact},
     deployment::Deployment,
     partition::{
         CommandWriter, CommittedEntry, Machine, MachineFactory, MachineImage, Table, TableImage, WriteOutcome,

@@ -48,7 +48,7 @@ pub mod batch;
 
 pub mod packet;
 
-pub mod session;
+pub mod session_token;
 
 /// The encoded `FileDescriptorSet` of every file in this crate, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

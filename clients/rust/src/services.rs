@@ -11,7 +11,7 @@ use crate::{
 };
 use corduroy_contract::{Contract, Storable as _};
 use corduroy_proto::{
-    session::{HEADER, Session},
+    session_token::{HEADER, Session},
     v1::{GetStateRequest, SendCommandRequest, aggregates_client::AggregatesClient},
 };
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -7,7 +7,7 @@
 //! ```
 use super::{BackupError, damaged, failed};
 use crate::{
-    content::{ContentError, decode_exact},
+    decoding::{ContentError, decode_exact},
     id::{LogId, PartitionId},
     partition::checkpoint::snapshot_bytes,
     raft,

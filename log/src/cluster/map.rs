@@ -7,7 +7,7 @@ use super::{REPLICATION, runs_service};
 use crate::{
     access::AccessGrants,
     batch::Batch,
-    content::{ContentError, decode_exact},
+    decoding::{ContentError, decode_exact},
     deployment::Deployment,
     halt::Halt,
     id::{NodeId, Offset, PartitionId},

@@ -12,7 +12,7 @@ use crate::{
     telemetry::ROTATION_INTERVAL,
     vitals::{
         Leaderships, Vitals,
-        judge::{Condition, Fitness, may_campaign, successor},
+        leader_fitness::{Condition, Fitness, may_campaign, successor},
     },
     world::{self, Instant},
 };

@@ -4,7 +4,7 @@
 use super::Table;
 use crate::{
     batch::Batch,
-    content::ContentError,
+    decoding::ContentError,
     deployment::Deployment,
     id::{LogId, Offset, PartitionId},
     view::IndexedState,

@@ -17,6 +17,7 @@
 //! in the order in which they were submitted, and get ascending offsets in that order.
 mod append;
 mod applied;
+mod archive_repair;
 mod backup;
 pub(crate) mod checkpoint;
 mod command_writer;
@@ -25,17 +26,16 @@ mod cursors;
 pub(crate) mod fold;
 mod leader_changes;
 mod leadership;
+mod limit_usage;
 mod lookup;
 mod machine;
 mod members;
 mod quiet;
 mod read;
-mod repair;
 mod retention;
 mod snapshot;
 mod subscribe;
 mod types;
-mod usage;
 
 pub use append::{AppendOptions, Expect};
 pub use checkpoint::Table;
@@ -44,17 +44,17 @@ pub(crate) use checkpoint::table_of;
 pub use command_writer::{CommandWriter, WriteOutcome};
 pub use cursors::{CURSOR_NAME_BYTES, check_cursor_name};
 pub(crate) use cursors::{ChangeResult, Intent};
+pub use limit_usage::LimitUsage;
 pub use machine::{CommittedEntry, Machine, MachineFactory, MachineImage, TableImage};
 pub use retention::RetentionDelay;
 pub use types::{PartitionInfo, PlacedBatch, ReadResult, Role};
-pub use usage::LimitUsage;
 
 pub(crate) use append::{AppendQueue, check_key_placement};
 pub(crate) use applied::{AppliedState, Image};
+pub(crate) use archive_repair::BlockRepair;
 pub(crate) use checkpoint::{Checkpoints, Owner, Policy, ReceivedSnapshot, Scheduler};
 pub(crate) use copy_limit::CopyLimit;
 pub(crate) use fold::FoldOptions;
-pub(crate) use repair::BlockRepair;
 pub(crate) use retention::PurgeRules;
 pub(crate) use types::bounds_request;
 

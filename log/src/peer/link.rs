@@ -16,9 +16,9 @@ use super::{
 };
 use crate::{
     address::NodeAddress,
+    connection_audit::RefusalCounter,
     halt::Halt,
     id::{NodeId, PartitionId},
-    refusals::RefusalCounter,
     vitals::{Processes, QuietGroup, Vitals},
     world::{self, Connection, Instant, NetError, Purpose},
 };

@@ -30,7 +30,7 @@ pub(crate) mod link;
 pub(crate) mod outbox;
 pub(crate) mod peers;
 mod quiet;
-mod route;
+mod route_choice;
 mod router;
 mod session;
 #[cfg(test)]

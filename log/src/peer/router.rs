@@ -17,7 +17,7 @@
 //! **Invariant**: a detour has at most [`MAX_RELAYS`] nodes in between. They connect only to members, and pass on only the bytes of a tunnel.
 use super::{
     link::{first_message, handshake_packet},
-    route::{Route, RouteState, Search},
+    route_choice::{Route, RouteState, Search},
 };
 use crate::{
     address::NodeAddress,

@@ -2,7 +2,7 @@
 use super::types::TypeConfig;
 use crate::{
     batch::{Batch, BatchError},
-    content::{ContentError, decode_exact},
+    decoding::{ContentError, decode_exact},
     id::{LogId, NodeId, PartitionId, Vote},
     wal::{EntryKind, WalEntry},
 };

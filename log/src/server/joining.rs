@@ -2,8 +2,8 @@
 //! data directory), and lets `cluster::admission` decide.
 use super::ServerContext;
 use crate::{
+    connection_audit::ConnectionEvent,
     peer::{PeerDirectory, handshake::check_protocol, refused},
-    refusals::ConnectionEvent,
 };
 use corduroy_proto::v1::{JoinRequest, Joined, NodeRegistered, Refusal, Refused, peer_message::Body};
 

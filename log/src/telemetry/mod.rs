@@ -17,13 +17,13 @@ mod metric;
 pub mod catalog;
 
 mod appends;
+mod latency;
 mod leader_change;
-mod timer;
 
 pub use self::{
+    latency::{Latency, LatencyHistogram},
     leader_change::{ElectionReason, LeaderChange},
     metric::{Metric, MetricKind, Recorder},
-    timer::{Latency, LatencyHistogram},
 };
 
 pub(crate) use self::appends::AppendMetrics;

@@ -44,7 +44,7 @@ mod change;
 mod position;
 mod reader;
 
-mod judge;
+mod position_check;
 mod scan;
 mod source;
 

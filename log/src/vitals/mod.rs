@@ -7,7 +7,7 @@ mod budget;
 mod voters;
 
 mod clocks;
-pub(crate) mod judge;
+pub(crate) mod leader_fitness;
 mod leaders;
 mod node;
 
@@ -18,7 +18,7 @@ mod quiet;
 
 pub(crate) use budget::{Budget, Permit};
 pub use clocks::ClusterTime;
-pub(crate) use judge::Condition;
+pub(crate) use leader_fitness::Condition;
 pub(crate) use leaders::Leaderships;
 pub(crate) use node::Vitals;
 pub(crate) use processes::Processes;

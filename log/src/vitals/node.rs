@@ -2,7 +2,7 @@
 //! functions in `judge` and `clocks`. A node's *condition* is the summary that it reports to its peers.
 use super::{
     clocks::{Clocks, ClusterTime},
-    judge::{Condition, Replica, low_majority, must_be_silent},
+    leader_fitness::{Condition, Replica, low_majority, must_be_silent},
     leaders::Leaders,
 };
 use crate::{

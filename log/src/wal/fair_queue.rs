@@ -7,10 +7,10 @@
 //! **Invariant**: the steps of a flow are taken in their order. There is no order between flows: a caller that needs
 //! one between two partitions waits for the first operation.
 use super::{
-    batch::{Callback, Change, Frame, Op},
     frame::PEERS,
     memory::Core,
     payload::{encode_peer, encode_vote},
+    write_batch::{Callback, Change, Frame, Op},
 };
 use crate::id::{LogId, PartitionId};
 use bytes::Bytes;

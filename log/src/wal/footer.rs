@@ -13,12 +13,12 @@
 //! **Invariant**: the bytes depend only on the frames before the footer. A scan of these frames gives the same footer.
 use super::{
     PeerIdentity,
-    batch::BATCH_HEADER_LEN,
     durable::DurableState,
     frame::{ALIGN, HEADER_LEN, id_at, u32_at, u64_at},
     index::{Slot, Table, TableBlock},
     log_summary::{LogSummary, Terms},
     payload::{PEER_LEN, Position, decode_peer, encode_peer},
+    write_batch::BATCH_HEADER_LEN,
 };
 use crate::id::{LogId, PartitionId, Vote};
 

@@ -2,11 +2,11 @@
 //! state in memory, and queues an operation for the WAL's writer.
 use super::{
     Wal, WalEntry,
-    batch::{Callback, Op},
     frame::LogHash,
     memory::{Core, State},
     queue::Urgency,
     read::Reader,
+    write_batch::{Callback, Op},
 };
 use crate::{
     id::{LogId, PartitionId, Vote},

@@ -71,7 +71,7 @@ pub(crate) mod memory;
 
 pub(crate) mod queue;
 
-pub(crate) mod batch;
+pub(crate) mod write_batch;
 
 mod fair_queue;
 
@@ -101,7 +101,7 @@ pub(crate) mod recover;
 
 mod salvage;
 
-pub(crate) mod repair;
+pub(crate) mod finish_recovery;
 
 pub(crate) mod read;
 
@@ -126,7 +126,6 @@ pub(crate) use supply::is_out_of_space;
 pub use supply::{DiskSpace, SupplyOptions};
 
 use self::{
-    batch::Op,
     cleaner::Cleaner,
     disk_timer::DiskTimer,
     durable::DurableState,
@@ -139,6 +138,7 @@ use self::{
     replay::Files,
     segment::Segments,
     supply::Supply,
+    write_batch::Op,
     writer::{IdleState, Shared, Writer},
 };
 use crate::{

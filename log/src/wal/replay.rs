@@ -10,7 +10,6 @@
 //! the end.
 use super::{
     PeerIdentity,
-    batch::{BATCH_HEADER_LEN, Chain},
     durable::{DurableState, IndexMismatch},
     footer::{FOOTER_FRAMES, FooterBuilder, FrameRange, segment_of},
     frame::{BATCHES, FOOTERS, Header, Kind, LogHash, PEERS, link, log_hash},
@@ -20,6 +19,7 @@ use super::{
     read::Reader,
     scan::{ScannedFooter, ScannedFrame},
     segment::{Links, Segments},
+    write_batch::{BATCH_HEADER_LEN, Chain},
 };
 use crate::id::{ClusterId, LogId, NodeId, PartitionId};
 use std::{

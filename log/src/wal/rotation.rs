@@ -4,12 +4,12 @@
 //! the segments that must exist. The disk timer restarts with each step, so the health monitor judges the disk by single calls
 //! and not by the whole rotation.
 use super::{
-    batch::{BATCH_HEADER_LEN, EncodedBatch, Frame},
     footer::{Directory, FooterBuilder, estimate, payload_of},
     frame::{PEERS, frame_len},
     payload::{Mark, Position},
     segment::{SEGMENT_HEADER_LEN, SegmentHeader},
     supply::{self, NewSegment, is_out_of_space},
+    write_batch::{BATCH_HEADER_LEN, EncodedBatch, Frame},
     writer::{SegmentState, Shared, Writer, WriterError},
 };
 use std::{io, mem};

@@ -6,7 +6,6 @@
 //!
 //! **Invariant**: an entry that an unreadable frame may have truncated is unreadable, too.
 use super::{
-    batch::{BATCH_HEADER_LEN, Chain},
     durable::DurableState,
     footer::FOOTER_FRAMES,
     frame::{ALIGN, FOOTERS, HEADER_LEN, Header, Kind, link, log_hash},
@@ -15,6 +14,7 @@ use super::{
     replay::{Files, Replay},
     scan::{Origin, Scan, ScannedFooter, ScannedFrame},
     segment::{Links, SEGMENT_HEADER_LEN, SegmentHeader},
+    write_batch::{BATCH_HEADER_LEN, Chain},
 };
 use crate::id::{LogId, PartitionId};
 

@@ -4,11 +4,11 @@
 //! WAL was durable then. A *footer* is the summary of a sealed segment; its *directory* is the part without the locations of
 //! entries.
 use super::{
-    batch::BATCH_HEADER_LEN,
     footer::{Directory, segment_of},
     frame::{ALIGN, HEADER_LEN, Header, HeaderError, Kind, MAGIC, link, sum_header},
     payload::{BatchHeader, Mark, Position},
     segment::{Links, SEGMENT_HEADER_LEN},
+    write_batch::BATCH_HEADER_LEN,
 };
 use crate::{
     id::{ClusterId, NodeId},

@@ -11,7 +11,6 @@
 //! space.
 use super::{
     PeerIdentity, WalOptions, WalStats,
-    batch::{BATCH_HEADER_LEN, Change, EncodedBatch, Frame, Op, Tail},
     damage::DamageList,
     disk_timer::DiskTimer,
     fair_queue::FairQueue,
@@ -23,6 +22,7 @@ use super::{
     replay::Files,
     segment::{FileId, Segments},
     supply::{Supply, VOTE_RESERVE_DIVISOR},
+    write_batch::{BATCH_HEADER_LEN, Change, EncodedBatch, Frame, Op, Tail},
 };
 use crate::{
     halt::Halt,
@@ -147,7 +147,7 @@ pub(crate) struct Writer {
     pub pending: FairQueue,
     /// Frames of the next batch. `waiting` has its callbacks.
     pub batch: Vec<Frame>,
-    pub waiting: Vec<super::batch::Callback>,
+    pub waiting: Vec<super::write_batch::Callback>,
     pub idle: IdleState,
 }
 

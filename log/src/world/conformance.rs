@@ -2,7 +2,7 @@
 use super::{
     Connection, Direction, Disk, Net, NetError, Pair, Purpose, StoreChange, Tree, TunnelEnd, ViewStore, Views,
 };
-use crate::refusals::ConnectionAudit;
+use crate::connection_audit::ConnectionAudit;
 use corduroy_proto::{
     packet::MAX_ELEMENTS,
     v1::{Packet, PeerMessage, Refused, peer_message::Body},

@@ -4,7 +4,7 @@
 //! The tasks of a log take a moment to end. Meanwhile they must not store or send a state that is known to be wrong. The stores of views
 //! need no fence: they are verified when they are opened.
 use super::{Connection, Disk, DiskFile, DiskLock, Env, Halter, Net, NetError, Purpose, TunnelEnd, select2, spawn};
-use crate::{id::NodeId, refusals::ConnectionAudit};
+use crate::{connection_audit::ConnectionAudit, id::NodeId};
 use corduroy_proto::v1::Packet;
 use futures::{StreamExt as _, future::BoxFuture};
 use openraft_rt::Select2;

@@ -1,6 +1,6 @@
 //! The interface for connections between nodes, which carry packets. A *tunnel* connects two nodes through a third one, for
 //! when they cannot reach each other directly.
-use crate::{id::NodeId, refusals::ConnectionAudit};
+use crate::{connection_audit::ConnectionAudit, id::NodeId};
 use bytes::Bytes;
 use corduroy_proto::v1::{Packet, PeerMessage, peer_message::Body};
 use futures::{future::BoxFuture, stream::BoxStream};

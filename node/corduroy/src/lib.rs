@@ -37,10 +37,10 @@ mod commands;
 mod connect;
 mod exit;
 mod http_client;
-mod moment;
 mod output;
 mod records;
 mod request;
+mod time_argument;
 
 pub use app::{App, Plugin};
 #[doc(hidden)]

@@ -75,7 +75,7 @@ pub use axum;
 pub use config::start_error::StartError;
 pub use engine::{
     calls,
-    leader::loops::{LoopMonitor, LoopReporter, LoopStatus},
+    leader::loop_monitor::{LoopMonitor, LoopReporter, LoopStatus},
     projection::{self, ConsumerOffset},
     replica::rehearsal::RehearsalResult,
 };

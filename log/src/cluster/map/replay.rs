@@ -4,7 +4,7 @@
 use super::{Map, cluster_events};
 use crate::{
     batch::Batch,
-    content::decode_exact,
+    decoding::decode_exact,
     id::NodeId,
     partition::fold::{Fold, FoldOptions},
     raft::{self, ApplyResult},

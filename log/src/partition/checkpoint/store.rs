@@ -11,7 +11,7 @@ use super::{
     table::{self, Table},
 };
 use crate::{
-    content::decode_exact,
+    decoding::decode_exact,
     error::OpenError,
     halt::Halt,
     id::PartitionId,

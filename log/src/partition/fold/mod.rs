@@ -29,7 +29,7 @@ pub(crate) use trim_points::{SIZE_STEPS, TrimPoint, UNCONFIRMED};
 use self::{cursors::Cursors, producers::Session, shards::ShardedMap, trim_points::TrimPoints};
 use crate::{
     batch::{Batch, Conditions, CursorChange},
-    content::{ContentError, decode_exact},
+    decoding::{ContentError, decode_exact},
     halt::Halt,
     id::{LogId, MAX_COUNTER, Offset, PartitionId, Term},
     partition::LimitUsage,

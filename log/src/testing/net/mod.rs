@@ -14,8 +14,8 @@ use super::{
     universe::{Death, Life, Universe},
 };
 use crate::{
+    connection_audit::ConnectionAudit,
     id::NodeId,
-    refusals::ConnectionAudit,
     world::{Connection, Net, NetError, Purpose, TunnelEnd},
 };
 use corduroy_proto::v1::Packet;

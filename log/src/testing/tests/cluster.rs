@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    refusals::ConnectionAudit,
+    connection_audit::ConnectionAudit,
     testing::{Probe, SimCluster},
     world::TaskError,
 };

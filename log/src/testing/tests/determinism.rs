@@ -1,5 +1,5 @@
 use super::*;
-use crate::{refusals::ConnectionAudit, world};
+use crate::{connection_audit::ConnectionAudit, world};
 
 /// Three nodes that write, sync and gossip while one is killed, one loses power and a link is cut.
 fn run(seed: u64) -> (u64, Vec<String>) {

@@ -10,8 +10,8 @@ use crate::{
     view::{
         IndexedState, RebuildReason, View, ViewReader,
         change::{Change, PendingChanges},
-        judge::{PositionCheck, check_position, read_facts},
         position::{POSITIONS, Position, partition_key},
+        position_check::{PositionCheck, check_position, read_facts},
         source::{Progress, ViewError, ViewSource},
     },
     wal::Space,

@@ -13,7 +13,6 @@
 //! **Invariant**: the frames that removed the entries are durable, then the manifest is, then the files are removed.
 use super::{Cleaner, Survey};
 use crate::wal::{
-    batch::Op,
     log::completion,
     manifest::{Gap, MAX_GAPS, Manifest},
     queue::Urgency,
@@ -22,6 +21,7 @@ use crate::wal::{
     scan::ScannedFooter,
     segment::{FileId, SegmentHeader},
     supply::{CHECK_INTERVAL, pause},
+    write_batch::Op,
     writer::Shared,
 };
 use futures::future::{Either, select};

@@ -6,7 +6,7 @@
 //! at once. Otherwise a node that restarts often would never erase them.
 use super::{Cleaner, Survey};
 use crate::{
-    wal::{Space, batch::Op, queue::Urgency, segment::FileId},
+    wal::{Space, queue::Urgency, segment::FileId, write_batch::Op},
     world::Instant,
 };
 use std::time::Duration;

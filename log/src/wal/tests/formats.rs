@@ -5,13 +5,13 @@
 use super::*;
 use crate::wal::{
     Identity,
-    batch::BATCH_HEADER_LEN,
     copies::Triplicate as _,
     footer::Directory,
     frame::{HEADER_LEN, Header, HeaderError, Kind, frame_len, log_hash},
     manifest::Manifest,
     payload::{BatchHeader, Mark, Position, decode_peer, decode_vote, encode_peer, encode_vote},
     segment::{Links, SegmentHeader, SegmentHeaderError, is_unfinished, parse_name},
+    write_batch::BATCH_HEADER_LEN,
 };
 use proptest::prelude::*;
 use std::fmt::Write as _;

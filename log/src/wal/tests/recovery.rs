@@ -1,6 +1,6 @@
 //! Recovery from the files that a crash leaves.
 use super::*;
-use crate::{testing::Sim, wal::batch::BATCH_HEADER_LEN};
+use crate::{testing::Sim, wal::write_batch::BATCH_HEADER_LEN};
 use std::{path::Path, time::Duration};
 
 /// Creates a short log with every kind of frame in several batches, without a closing mark, as after a crash. Returns

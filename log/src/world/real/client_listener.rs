@@ -3,7 +3,7 @@ use super::{
     client_stream::ClientStream,
     listener::{ConnectionLimits, LimitedListener, LimitedStream},
 };
-use crate::refusals::ConnectionAudit;
+use crate::connection_audit::ConnectionAudit;
 use corduroy_tls::{NodeTls, Protocol};
 use futures::{
     Stream,

@@ -6,7 +6,7 @@
 //! has the highest product of memory and age.
 //!
 //! **Invariant**: a connection that is signed in is never closed for another one.
-use crate::refusals::RefusalCounter;
+use crate::connection_audit::RefusalCounter;
 use futures::task::AtomicWaker;
 use std::{
     collections::HashMap,

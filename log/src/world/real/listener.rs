@@ -3,7 +3,7 @@
 //!
 //! These limits hold for every port of a node, with any protocol, with and without TLS.
 use super::connection::{AnonymousMemory, ClientConnection, GRACE, Port, Side, network};
-use crate::refusals::RefusalCounter;
+use crate::connection_audit::RefusalCounter;
 use rustix::process::{Resource, getrlimit};
 use std::{
     io::{self, IoSlice},

@@ -19,8 +19,8 @@ use super::{
     listener::{ConnectionLimits, LimitedListener, LimitedStream},
 };
 use crate::{
+    connection_audit::{ConnectionAudit, RefusalCounter},
     id::NodeId,
-    refusals::{ConnectionAudit, RefusalCounter},
     world::{Connection, Net, NetError, Purpose, TunnelEnd, tunnel_bytes, tunnel_packet},
 };
 use bytes::{Buf as _, Bytes, BytesMut};

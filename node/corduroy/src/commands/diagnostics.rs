@@ -4,8 +4,8 @@ use crate::{
     cli::block_on,
     connect::AdminArgs,
     exit::Failure,
-    moment::parse_time,
     output::{Format, Output, count, field, show_size, table},
+    time_argument::parse_time,
 };
 use corduroy_runtime::status::{
     Backup, ClusterReport, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, Finding, StageLatency, TopicUsage,

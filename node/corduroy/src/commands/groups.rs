@@ -2,10 +2,10 @@
 use crate::{
     commands::read::Target,
     exit::Failure,
-    moment::parse_time,
     output::Format,
     records::rfc3339,
     request::{self, HttpArgs, Request, cell, table},
+    time_argument::parse_time,
 };
 use serde_json::{Value, json};
 use std::time::SystemTime;

@@ -3,9 +3,9 @@
 //! An *aggregate* is the state that a service keeps for one key. A node computes it from the log; this file only asks and prints.
 use crate::{
     exit::Failure,
-    moment::parse_time,
     output::{self, Format},
     request::{self, HttpArgs, Request},
+    time_argument::parse_time,
 };
 use serde_json::Value;
 use std::{str::FromStr, time::SystemTime};

@@ -6,7 +6,7 @@ mod access;
 mod append;
 mod audit;
 mod backup;
-mod cluster_key;
+mod cluster;
 #[cfg(feature = "shell")]
 mod completions;
 pub(crate) mod console_link;
@@ -102,7 +102,7 @@ pub(crate) fn builtin() -> Vec<Subcommand> {
         Subcommand::new(CLUSTER, "restore", |args, _, format| restore::run(&args, format)),
         Subcommand::new(CLUSTER, "rehearse", |args, app, format| rehearse::run(&args, app, format)),
         Subcommand::new(CLUSTER, "console", |args, _, format| console_link::run(&args, format)),
-        Subcommand::new(CLUSTER, "cluster", |args, _, format| cluster_key::run(&args, format)),
+        Subcommand::new(CLUSTER, "cluster", |args, _, format| cluster::run(&args, format)),
         Subcommand::new(CLUSTER, "access", |args, _, format| access::run(&args, format)),
         Subcommand::new(CLUSTER, "audit", |args, _, format| audit::run(&args, format)),
         Subcommand::new(LOG, "topics", |args, _, format| topics::run(&args, format)),

@@ -4,9 +4,9 @@ use crate::{
     cli::block_on,
     connect::GrpcArgs,
     exit::{self, Failure},
-    moment::parse_time,
     output::{Format, Output},
     records,
+    time_argument::parse_time,
 };
 use corduroy_client::{Client, Consistency, Error, Offsets, ReadOptions, Record, Timestamp};
 use corduroy_runtime::{program, service::Decoder};

@@ -4,7 +4,7 @@
 //! file (--config) ─▶ environment ─▶ flags ─▶ SettingsReader (defaults, ranges) ─▶ NodeConfig
 //! ```
 //!
-//! - `keys`: the settings of a node, one line each. `reader`: reads one, and checks its range.
+//! - `settings`: the settings of a node, one line each. `reader`: reads one, and checks its range.
 //! - `flags`: the settings that also have a flag. `validate`: checks them. `join`: checks those for joining a cluster.
 //! - `load`: merges the sources and refuses unknown keys. `units`: sizes, times, lists of names, and switches.
 //! - `secrets`: where secrets may be configured.
@@ -12,15 +12,15 @@
 //! Sizes and times have units (`"4MiB"`, `"250ms"`). An invalid value is refused with one sentence that names the key,
 //! the value and its source.
 //!
-//! **Invariant**: a key that is not in [`keys`] is refused, never ignored. Each listed key has an effect in any program
+//! **Invariant**: a key that is not in [`settings`] is refused, never ignored. Each listed key has an effect in any program
 //! that starts a node (`every_setting_has_an_effect`).
 
 mod flags;
 mod join;
-mod keys;
 mod load;
 mod reader;
 mod secrets;
+mod settings;
 pub(crate) mod start_error;
 mod units;
 mod validate;

@@ -11,7 +11,7 @@
 //! again, delete its rows and its position.
 use crate::{
     config::NodeConfig,
-    engine::{calls::Services, leader::loops::LoopReporter},
+    engine::{calls::Services, leader::loop_monitor::LoopReporter},
     service::{Contract, Received, with_causes},
     telemetry::catalog::PROJECTION_ERRORS,
 };

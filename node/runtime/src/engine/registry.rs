@@ -6,7 +6,7 @@ use crate::{
         host::{Backlog, DeadLetters, ServiceHost, unavailable},
         leader::{
             LeaderContext,
-            loops::{LoopMonitor, LoopStatus},
+            loop_monitor::{LoopMonitor, LoopStatus},
             time::TimeFloor,
         },
         replica::{

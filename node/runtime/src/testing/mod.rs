@@ -19,17 +19,17 @@
 #[doc(hidden)]
 pub mod driver;
 #[doc(hidden)]
-pub mod faults;
-#[doc(hidden)]
 pub mod fuzz;
 mod rules;
 mod sim;
 mod simulation;
 
 #[doc(hidden)]
-pub use crate::engine::replica::commands::PastCommand;
+pub use crate::engine::replica::idempotency::PastCommand;
 pub use rules::{Rules, Then};
 pub use sim::{ServiceSim, SimServices};
+#[doc(hidden)]
+pub use simulation::faults;
 pub use simulation::{End, Simulation, SimulationError, Workload};
 
 use crate::{

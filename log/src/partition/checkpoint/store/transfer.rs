@@ -4,7 +4,7 @@
 //! an *archive* (the file with earlier entries that are still needed).
 use super::{Archive, FileName, Store, Table, WriteError, file, table};
 use crate::{
-    content::decode_exact,
+    decoding::decode_exact,
     id::PartitionId,
     partition::{AppliedState, checkpoint::snapshot_bytes, fold::SnapshotError},
     world::DiskFile,

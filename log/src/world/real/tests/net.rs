@@ -1,7 +1,7 @@
 //! Connections between nodes without TLS.
 use super::{HTTP2_PREFACE, free_address, within};
 use crate::{
-    refusals::ConnectionAudit,
+    connection_audit::ConnectionAudit,
     world::{
         Connection, Net, NetError, Purpose,
         conformance::{self, packet},

@@ -1,8 +1,8 @@
 //! Connections between nodes with TLS.
 use super::{free_address, within};
 use crate::{
+    connection_audit::ConnectionAudit,
     id::NodeId,
-    refusals::ConnectionAudit,
     world::{
         Net as _, NetError, Purpose,
         conformance::{self, packet},

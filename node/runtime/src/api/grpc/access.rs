@@ -8,7 +8,7 @@
 //! **Invariant**: a method without an entry is refused. [`METHODS`] has the entries for the methods of a node, and the
 //! application lists its own.
 use self::MethodAccess::{Needs, Public, Unaudited};
-use super::failure::Failure;
+use super::error_codes::Failure;
 use crate::{
     api::{
         entrance::{Audited, Entrance},

@@ -1,6 +1,6 @@
 //! The gRPC service `Admin`, on the port for operators: node status, diagnostics, topics, removal of nodes, backups, and access
 //! grants (the tokens and rules of clients).
-use super::{access::Caller, convert, failure::Failure};
+use super::{access::Caller, convert, error_codes::Failure};
 use crate::{
     api::{entrance, shared::Shared},
     config::NodeConfig,

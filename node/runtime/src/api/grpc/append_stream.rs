@@ -14,7 +14,7 @@ mod failed_targets;
 
 use super::{
     access::Caller,
-    failure::Failure,
+    error_codes::Failure,
     log::{RoutedAppend, route_append},
 };
 use crate::api::shared::Shared;

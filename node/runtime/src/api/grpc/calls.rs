@@ -6,7 +6,7 @@
 //! message  ──────────────────────────────────────┴▶ function of the program ─┬▶ message, metadata
 //!                                                                            └▶ Problem ─▶ gRPC status
 //! ```
-use super::failure;
+use super::error_codes;
 use crate::{
     api::http::{Call, Caller, Freshness, HandlerState, Intent, Problem},
     security::access::Principal,
@@ -67,11 +67,11 @@ impl GrpcCalls {
     pub(super) fn begin_read<Q>(&self, request: &Request<Q>) -> Result<Call, Status> {
         let freshness = Freshness::of_headers(request.metadata().as_ref(), Freshness::Session);
         let call = freshness.and_then(|freshness| self.begin(request, Intent::Read(freshness)));
-        call.map_err(|problem| failure::from_problem(&problem))
+        call.map_err(|problem| error_codes::from_problem(&problem))
     }
 
     pub(super) fn begin_change<Q: Message>(&self, method: &str, request: &Request<Q>) -> Result<Call, Status> {
-        let call = self.begin(request, Intent::Change).map_err(|problem| failure::from_problem(&problem))?;
+        let call = self.begin(request, Intent::Change).map_err(|problem| error_codes::from_problem(&problem))?;
         call.add_to_fingerprint(&[b"gRPC\0", method.as_bytes(), b"\0", &request.get_ref().encode_to_vec()]);
         Ok(call)
     }
@@ -90,7 +90,7 @@ pub(super) fn reply<T>(call: &Call, outcome: Result<T, Problem>) -> RpcReply<T> 
     match outcome {
         Ok(answer) => Ok(Response::from_parts(metadata, answer, Extensions::default())),
         Err(problem) => {
-            let mut status = failure::from_problem(&call.final_problem(problem));
+            let mut status = error_codes::from_problem(&call.final_problem(problem));
             *status.metadata_mut() = metadata;
             Err(status)
         }

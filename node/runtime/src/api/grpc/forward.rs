@@ -2,7 +2,7 @@
 //! balancer. The client names the target node in the metadata `corduroy-forward-to`.
 //!
 //! **Invariant**: a call goes only to the gRPC address of a member, at most once, and with the token of its client.
-use super::failure::Failure;
+use super::error_codes::Failure;
 use crate::{api::shared::Shared, security::access::Principal};
 use axum::{
     body::Body,

@@ -1,5 +1,5 @@
 //! The gRPC service `Groups`: validates the heartbeat of a consumer group member, and sends it to the group's coordinator.
-use super::{access::Caller, failure::Failure};
+use super::{access::Caller, error_codes::Failure};
 use crate::{
     api::{entrance, shared::Shared},
     groups::GroupError,

@@ -1,7 +1,7 @@
 //! The gRPC service `Log`: appends, reads, subscriptions and cursors (consumer offsets stored in the log). It decodes requests,
 //! calls the partitions of this node, and encodes their answers. `api/entrance.rs` has the checks that all protocols share.
 use super::{
-    access::Caller, append_stream, convert, failure::Failure, lookup, message_memory::ResponseMemory, message_size,
+    access::Caller, append_stream, convert, error_codes::Failure, lookup, message_memory::ResponseMemory, message_size,
     subscribe,
 };
 use crate::{

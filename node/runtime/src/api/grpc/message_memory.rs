@@ -13,7 +13,7 @@
 //! buffer for it, and the append that it has already decoded.
 //!
 //! Each principal (named client) gets only a share of the memory and of the calls. Anonymous calls have a separate pool.
-use super::{STREAM_WINDOW, failure::Failure};
+use super::{STREAM_WINDOW, error_codes::Failure};
 use crate::security::{
     access::{NotSignedIn, Principal, Quota, QuotaPermit},
     authentication::anonymous::{AnonymousRequest, keep_with, request_bytes},

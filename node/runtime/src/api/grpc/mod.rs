@@ -21,7 +21,7 @@ mod append_stream;
 mod calls;
 mod connection;
 mod convert;
-mod failure;
+mod error_codes;
 mod forward;
 mod groups;
 mod log;

@@ -3,7 +3,7 @@
 use super::{
     access::Caller,
     convert,
-    failure::Failure,
+    error_codes::Failure,
     message_memory::{Reservation, ResponseMemory},
     message_size,
 };

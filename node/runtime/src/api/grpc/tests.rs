@@ -1,5 +1,5 @@
 //! The gRPC code, reason and details of every error of the log; server reflection; pings.
-use super::{add_reflection, failure::Failure, server};
+use super::{add_reflection, error_codes::Failure, server};
 use crate::security::access::{NotSignedIn, Principal, Right};
 use corduroy_log::{FreeSpace, LogError, ProducerId, Scope, world::real::ClientListener};
 use corduroy_tls::Protocol;

@@ -12,7 +12,7 @@ use super::{
     idempotency::{self, IdempotencyKey},
     openapi::Document,
     problem::{Problem, ProblemKind, ProblemKinds},
-    session::{self, Session},
+    session_token::{self, Session},
 };
 use crate::{
     api::{
@@ -213,7 +213,7 @@ impl Call {
             state: state.clone(),
             principal,
             audit: extensions.get().cloned(),
-            session: session::of(headers),
+            session: session_token::of(headers),
             freshness,
             fingerprint: matches!(intent, Intent::Change).then(Fingerprint::default),
             key: key.map_or_else(OnceLock::new, OnceLock::from),
@@ -565,7 +565,7 @@ impl Call {
         }
 
         let session = progress.seen.clone().merged(&self.0.session);
-        headers.extend(session::header(&session).map(|token| (session::HEADER, token)));
+        headers.extend(session_token::header(&session).map(|token| (session_token::HEADER, token)));
         headers
     }
 }

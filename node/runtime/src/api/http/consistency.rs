@@ -1,7 +1,7 @@
 //! The consistency of reads: `session` (the default), `linearizable` or `stale`. A `session` read sees at least the offsets in
 //! the client's session token, which comes from an earlier response. Routes for cacheable data have another default:
 //! [`Freshness::Nearby`].
-use super::{problem::Problem, session::Session};
+use super::{problem::Problem, session_token::Session};
 use axum::http::{HeaderMap, HeaderName, request::Parts};
 use corduroy_log::Consistency;
 use corduroy_proto::runtime::Position;

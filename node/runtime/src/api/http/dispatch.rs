@@ -14,7 +14,7 @@ use super::{
     call::{Call, HandlerState, Intent},
     consistency::Freshness,
     endpoint::{Access, Declaration, Endpoint, any},
-    errors, idempotency,
+    failure_alerts, idempotency,
     openapi::Conventions,
     origin, paths,
     problem::{Problem, ProblemKind},
@@ -315,7 +315,7 @@ impl Resource {
         let uri = request.uri().clone();
         let method = request.method().clone();
         let response =
-            errors::record_failure(&self.state.shared, &method, &self.place, forward(endpoint, request)).await;
+            failure_alerts::record_failure(&self.state.shared, &method, &self.place, forward(endpoint, request)).await;
 
         let call = call.ok().filter(Call::is_used);
         let mut response = self.complete_problem(response, call.as_ref(), uri.path());

@@ -16,9 +16,9 @@
 //! - `endpoint` and `routes` declare routes. `table` checks that they fit together. `openapi` and `docs` describe them,
 //!   for programs and for people.
 //! - `server` accepts connections. `dispatch` takes a request to its handler. On that way, `origin` refuses requests of
-//!   other web sites, `access` checks the principal, and `errors` records failures.
+//!   other web sites, `access` checks the principal, and `failure_alerts` records failures.
 //! - `extract`, `paging` and `caller` are the extractors of handlers. `call` sends their commands and queries, also for
-//!   gRPC. `idempotency`, `session` and `consistency` handle the headers of the same names.
+//!   gRPC. `idempotency`, `session_token` and `consistency` handle the headers of the same names.
 //!
 //! **Invariant**: only this module maps errors to HTTP status codes. The console passes on the status that it gets from
 //! the routes.
@@ -35,7 +35,7 @@ pub(crate) mod server;
 mod dispatch;
 
 pub(crate) mod access;
-mod errors;
+mod failure_alerts;
 pub(crate) mod origin;
 mod paths;
 
@@ -46,7 +46,7 @@ mod paging;
 mod call;
 pub(crate) mod consistency;
 pub(crate) mod idempotency;
-mod session;
+mod session_token;
 
 pub mod names;
 pub(crate) mod problem;

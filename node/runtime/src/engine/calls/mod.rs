@@ -21,7 +21,7 @@ pub(crate) use queries::Selection;
 pub use replay::{AggregateHistory, HistoryEvent, ReplayEnd};
 
 use crate::{
-    engine::{leader::loops::LoopMonitor, registry::Registry},
+    engine::{leader::loop_monitor::LoopMonitor, registry::Registry},
     service::{Decoder, Job},
 };
 use corduroy_log::{CallError as NodeCallError, LeaderSearch, Leadership, Log, LogError, NodeId};

@@ -297,7 +297,7 @@ impl ServiceHost {
     #[cfg(feature = "testing")]
     pub(crate) fn stored_commands(
         &self,
-    ) -> Vec<(u32, BTreeMap<crate::service::CommandId, crate::engine::replica::commands::PastCommand>)> {
+    ) -> Vec<(u32, BTreeMap<crate::service::CommandId, crate::engine::replica::idempotency::PastCommand>)> {
         let replicas = self.local_replicas();
         replicas.iter().map(|replica| (replica.partition, replica.with_commands(|commands| commands.all()))).collect()
     }

@@ -9,7 +9,7 @@
 //! - `answers`: the replies and refusals of a decision.
 //! - `dead_letters`: inputs that cannot be executed, and those that wait behind them.
 use crate::{
-    engine::replica::{builds::Builds, commands::Share},
+    engine::replica::{builds::Builds, idempotency::Share},
     service::{
         AnyService, AttemptResult, CodecError, CommandId, DeadLetterKind, Decision, DecisionContext, EncodedInput,
         EventPosition, Fault, Origin, Place, Refusal, Unreadable, next_occurrence, state::State,

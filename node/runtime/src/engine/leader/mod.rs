@@ -19,19 +19,19 @@
 //! events wait in the logs of their partitions.
 mod effects;
 pub(crate) mod executor;
-pub(crate) mod loops;
+pub(crate) mod loop_monitor;
 pub(crate) mod sources;
 pub(crate) mod time;
 use self::{
     effects::{Effects, EndedAttempt},
     executor::{Executor, StepResult},
-    loops::{LoopMonitor, LoopReporter, STALL_TIMEOUT},
+    loop_monitor::{LoopMonitor, LoopReporter, STALL_TIMEOUT},
     sources::{ReaderContext, SourceEvents, Sources},
     time::{LeaderClock, TimeFloor},
 };
 use crate::{
     config::{ServiceConfig, StateLimits},
-    engine::replica::{CommandStatus, Replica, Waiter, builds::Builds, commands::Share, stored_answer},
+    engine::replica::{CommandStatus, Replica, Waiter, builds::Builds, idempotency::Share, stored_answer},
     service::{CommandId, EffectFunctions, Place, state::State},
 };
 use corduroy_log::{

@@ -4,7 +4,7 @@
 use super::{
     LeaderMessage,
     executor::{Executor, RoutedEvent, Router, StepResult},
-    loops::{LoopMonitor, LoopReporter},
+    loop_monitor::{LoopMonitor, LoopReporter},
 };
 use corduroy_log::{
     Log, LogError, PartitionId, PlacedBatch, Record, Subscription,

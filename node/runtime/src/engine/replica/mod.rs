@@ -4,13 +4,13 @@
 //! leader's state hash, and the *writer*, which is the build that the leader ran. `pb::Effects` is not the trait `Effect`, a call to
 //! the outside.
 pub(crate) mod builds;
-pub(crate) mod commands;
+pub(crate) mod idempotency;
 mod index;
 pub(crate) mod rehearsal;
 
 use self::{
     builds::{Builds, Conflict},
-    commands::CommandHistory,
+    idempotency::CommandHistory,
 };
 use crate::service::{AnyService, CommandId, state::State};
 use bytes::Bytes;

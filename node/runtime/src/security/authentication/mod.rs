@@ -3,9 +3,9 @@
 //! Tokens are looked up in this node's copy of the cluster map, the replicated metadata of the cluster. The node trusts that
 //! copy only while its lease is valid, that is, while a majority has recently confirmed the copy.
 pub(crate) mod anonymous;
+mod browser_session;
 mod late_body;
 mod request_audit;
-mod session;
 
 pub(crate) use late_body::check_late_body;
 pub(crate) use request_audit::RequestAudit;

@@ -5,6 +5,7 @@
 //!             ▲                                                                           │ violated
 //!             └── without some of its actions ◀──────────────── driver::shrink ◀──────────┘
 //! ```
+pub mod faults;
 mod history;
 mod plan;
 mod run;

@@ -12,13 +12,13 @@
 //! An account has the latest orders and the offsets of the latest events. The events themselves are records of this service's topic. A
 //! seed, which creates users or orders in bulk, adds no customer events: the partition stores it as a range of ids.
 //!
-//! - `route`: maps events of other services to customers. `evolve`: applies events to accounts. `seeds`: seeded users
+//! - `sources`: maps events of other services to customers. `evolve`: applies events to accounts. `seeds`: seeded users
 //!   and orders.
 //!
 //! **Invariant**: `seq` counts the events of a customer from 1, without gaps (INV-20).
 mod evolve;
-mod route;
 mod seeds;
+mod sources;
 
 #[cfg(all(test, feature = "testing"))]
 mod tests;
@@ -87,7 +87,7 @@ impl Service for Account {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        route::sources(on);
+        sources::sources(on);
     }
 }
 

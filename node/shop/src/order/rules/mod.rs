@@ -17,24 +17,24 @@
 //!   totals. `index`: indexes of orders.
 //! - `subjects`: the names of order events in notifications.
 //! - `work`: an order during one decision.
-//! - `place`, `lines`, `deliver`, `seed`: placing orders, changing their lines, marking them as delivered, seeding.
-//! - `checkout`, `answers`, `release`, `cancel`: the saga, forward and back. `route`: events of the participants.
+//! - `place`, `lines`, `mark_delivered`, `seed`: placing orders, changing their lines, marking them as delivered, seeding.
+//! - `checkout`, `answers`, `release`, `cancel`: the saga, forward and back. `sources`: events of the participants.
 //! - `evolve`: applies events to the state. `refusals`: refusals and their names.
 //!
 //! **Invariant**: a new attempt begins only from Open, and an order is Open only while nothing is held for it.
 mod answers;
 mod cancel;
 mod checkout;
-mod deliver;
 mod evolve;
 mod index;
 mod lines;
+mod mark_delivered;
 mod place;
 mod references;
 mod refusals;
 mod release;
-mod route;
 mod seed;
+mod sources;
 mod status;
 pub mod subjects;
 mod work;
@@ -108,12 +108,12 @@ impl Service for Order {
             Command::AddLine(line) => lines::add(settings, &mut work, line)?,
             Command::RemoveLine(item) => lines::remove(&mut work, item)?,
             Command::Checkout(checkout) => checkout::checkout(settings, &mut work, checkout)?,
-            Command::MarkDelivered(_) => deliver::deliver(settings, &mut work)?,
+            Command::MarkDelivered(_) => mark_delivered::deliver(settings, &mut work)?,
             Command::Cancel(_) => cancel::cancel(settings, &mut work)?,
             Command::Answer(answer) => answers::answer(settings, &mut work, answer),
             Command::Deadline(timer) => release::deadline(settings, &mut work, timer),
             Command::ReleaseWait(timer) => release::release_wait(&mut work, timer),
-            Command::LinkVoucher(linked) => deliver::link(&mut work, linked),
+            Command::LinkVoucher(linked) => mark_delivered::link(&mut work, linked),
             Command::Place(_) | Command::Seed(_) | Command::ChooseNext(_) => {}
         }
         Ok(())
@@ -166,7 +166,7 @@ impl Service for Order {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        route::sources(on);
+        sources::sources(on);
     }
 }
 

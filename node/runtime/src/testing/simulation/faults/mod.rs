@@ -4,7 +4,7 @@
 //! A fault hits the leader of a partition. When it ends, all nodes run and all links work. A wrong clock stays wrong.
 mod stale_batches;
 
-use super::SimServices;
+use crate::testing::SimServices;
 use corduroy_log::{
     Log, NodeId,
     testing::{Probe, SimConfig},

@@ -2,7 +2,6 @@
 //! leftover files, syncs the recovered data, and computes where the writer continues. Corrupt entries are repaired in `damage`,
 //! not here.
 use super::{
-    batch::Tail,
     footer::{Directory, FOOTER_FRAMES, FrameRange, payload_of},
     manifest::ManifestStore,
     payload::{Mark, Position},
@@ -10,6 +9,7 @@ use super::{
     replay::Files,
     segment::{FileId, Links, SEGMENT_HEADER_LEN, SegmentHeader, Segments, is_unfinished},
     supply::{self, NewSegment, Supply},
+    write_batch::Tail,
     writer::SegmentState,
 };
 use crate::{error::OpenError, world::DiskFile};

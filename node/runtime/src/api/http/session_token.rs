@@ -1,9 +1,9 @@
 //! Reads and writes the header `Corduroy-Session`. Its session token has the offsets that a client has seen, so that a later
 //! read sees at least these. It is unrelated to the sign-in session of a browser.
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-pub(crate) use corduroy_proto::session::Session;
+pub(crate) use corduroy_proto::session_token::Session;
 
-pub(crate) const HEADER: HeaderName = HeaderName::from_static(corduroy_proto::session::HEADER);
+pub(crate) const HEADER: HeaderName = HeaderName::from_static(corduroy_proto::session_token::HEADER);
 
 /// The positions in the session token of a request. Empty if there is no readable token.
 pub(crate) fn of(headers: &HeaderMap) -> Session {
