@@ -5,6 +5,7 @@ use crate::{
     http_client::{HttpClient, is_loopback, parse_address},
 };
 use corduroy_client::{Admin, Client, Credentials};
+use corduroy_runtime::config::{ADMIN_PORT, GRPC_PORT, HTTP_PORT};
 use corduroy_tls::{Addresses, ClusterKey, KeyError};
 use futures::future::join_all;
 use std::{
@@ -97,7 +98,7 @@ impl GrpcArgs {
     /// Connects to the cluster.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         let credentials = self.credentials.load()?;
-        let grpc = addresses(&self.grpc, credentials.as_ref(), |known| &known.grpc, 7000);
+        let grpc = addresses(&self.grpc, credentials.as_ref(), |known| &known.grpc, GRPC_PORT);
 
         let mut builder = Client::builder().name(corduroy_runtime::program::name()).timeout(self.timeout.timeout);
         let mut needed = Protocol::Grpc;
@@ -115,7 +116,7 @@ impl AdminArgs {
     /// Runs a command with a client for the admin ports.
     pub(crate) async fn run(&self, command: impl AsyncFnOnce(Admin) -> Result<(), Failure>) -> Result<(), Failure> {
         let credentials = self.credentials.load()?;
-        let nodes = addresses(&self.admin, credentials.as_ref(), |known| &known.admin, 7200);
+        let nodes = addresses(&self.admin, credentials.as_ref(), |known| &known.admin, ADMIN_PORT);
         let (admin, needed) = match credentials {
             None => (Admin::new(nodes.clone(), self.timeout.timeout)?, Protocol::Grpc),
             Some(mut credentials) => {
@@ -152,7 +153,7 @@ impl CredentialsArgs {
         command: impl AsyncFnOnce(HttpClient) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let credentials = self.load()?;
-        let nodes = addresses(http, credentials.as_ref(), |known| &known.http, 8000);
+        let nodes = addresses(http, credentials.as_ref(), |known| &known.http, HTTP_PORT);
         let (client, needed) = match credentials {
             None => (HttpClient::new(nodes.clone()), Protocol::Http),
             Some(credentials) => {

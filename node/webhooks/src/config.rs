@@ -1,6 +1,6 @@
 //! The settings of webhooks: timeout, pauses between retries, allowed hosts, signing secrets and trusted certificates.
 use crate::signature::{Secret, Secrets};
-use crate::{BodyFormat, rules::RETRY};
+use crate::{BodyFormat, rules::retry::RETRY};
 use corduroy_runtime::config::SettingsReader;
 use rustls::{
     RootCertStore,

@@ -1,8 +1,8 @@
 //! Validates the settings of a node that joins a running cluster.
 use super::{
-    ConfigError, JoinConfig, Listen, SettingsReader,
+    ADMIN_PORT, ConfigError, GRPC_PORT, HTTP_PORT, JoinConfig, Listen, PEER_PORT, SettingsReader,
     flags::NodeEntry,
-    validate::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, PEER_PORT, all_interfaces, is_loopback, split_address},
+    validate::{all_interfaces, is_loopback, split_address},
 };
 
 /// A loopback address with port 0, which stands for a port that the node chooses when it joins.

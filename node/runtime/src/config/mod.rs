@@ -12,7 +12,7 @@
 //! Sizes and times have units (`"4MiB"`, `"250ms"`). An invalid value is refused with one sentence that names the key,
 //! the value and its source.
 //!
-//! **Invariant**: a key that is not in [`settings`] is refused, never ignored. Each listed key has an effect in any program
+//! **Invariant**: a key that is not in [`keys`] is refused, never ignored. Each listed key has an effect in any program
 //! that starts a node (`every_setting_has_an_effect`).
 
 mod flags;
@@ -38,8 +38,16 @@ pub use self::{
     flags::{Flags, NodeEntry},
     load::{ConfigSources, LoadedConfig, keys, reference},
     reader::SettingsReader,
-    validate::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, PEER_PORT},
 };
+
+/// Default port for HTTP. On a machine with several nodes, node `i` uses this plus `i`, as with the other ports.
+pub const HTTP_PORT: u16 = 8000;
+/// Default port for gRPC clients.
+pub const GRPC_PORT: u16 = 7000;
+/// Default port for other nodes.
+pub const PEER_PORT: u16 = 7100;
+/// Default port for operators.
+pub const ADMIN_PORT: u16 = 7200;
 
 /// The value of the setting `services` for a node that runs the log alone.
 pub const NO_SERVICES: &str = "none";

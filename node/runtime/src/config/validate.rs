@@ -1,21 +1,14 @@
 //! Validates the settings that have flags: the cluster key (the secret file that all nodes share), the identity of a node, and its
 //! addresses. Also has the default ports.
-use super::{ClusterKeyFile, ConfigError, Listen, SettingsReader, flags::NodeEntry};
+use super::{
+    ADMIN_PORT, ClusterKeyFile, ConfigError, GRPC_PORT, HTTP_PORT, Listen, PEER_PORT, SettingsReader, flags::NodeEntry,
+};
 use corduroy_log::{ClusterId, NodeAddress, check_name};
 use corduroy_tls::ClusterKey;
 use std::{
     net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs},
     path::PathBuf,
 };
-
-/// Default port for HTTP. On a machine with several nodes, node `i` uses this plus `i`, as with the other ports.
-pub const HTTP_PORT: u16 = 8000;
-/// Default port for gRPC clients.
-pub const GRPC_PORT: u16 = 7000;
-/// Default port for other nodes.
-pub const PEER_PORT: u16 = 7100;
-/// Default port for operators.
-pub const ADMIN_PORT: u16 = 7200;
 
 /// The highest id in the list of nodes.
 const MAX_NODE_ID: u64 = 9_999;

@@ -1,4 +1,5 @@
-//! The settings of the shop: keys, defaults and ranges. They are documented in `docs/shop/services.md`.
+//! The settings of the shop: keys and ranges. They are documented in `docs/shop/services.md`. The defaults of the rules are in
+//! `settings.rs`, and the others in `mod.rs`.
 use super::ShopConfig;
 use crate::{
     activity::rules::TYPES,

@@ -23,7 +23,7 @@
 //!
 //! Secrets are in the configuration of the nodes. A subscription has only their names.
 mod evolve;
-mod retry;
+pub(crate) mod retry;
 mod subscription;
 
 #[cfg(all(test, feature = "testing"))]
@@ -45,15 +45,6 @@ const MAX_KEY: usize = 200;
 /// Name of the timer for the next attempt of a group.
 const RETRY_TIMER: &str = "retry";
 
-/// The default pauses between failed calls.
-pub(crate) const RETRY: [Duration; 5] = [
-    Duration::from_mins(5),
-    Duration::from_mins(25),
-    Duration::from_mins(125),
-    Duration::from_mins(625),
-    Duration::from_mins(3125),
-];
-
 /// The webhook service.
 #[derive(Clone, Debug)]
 pub struct Webhook {
@@ -62,7 +53,7 @@ pub struct Webhook {
 
 impl Default for Webhook {
     fn default() -> Self {
-        Webhook::new(RETRY.into())
+        Webhook::new(retry::RETRY.into())
     }
 }
 

@@ -9,6 +9,15 @@ use corduroy::service::DeadLetterKind;
 use corduroy_runtime::service::{Contract as _, Decide, EventPosition, Head, NewDeadLetter, Refusal, Timestamp};
 use std::time::Duration;
 
+/// The default pauses between failed calls.
+pub(crate) const RETRY: [Duration; 5] = [
+    Duration::from_mins(5),
+    Duration::from_mins(25),
+    Duration::from_mins(125),
+    Duration::from_mins(625),
+    Duration::from_mins(3125),
+];
+
 /// Maximum pause that a receiver can request with `Retry-After`.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 

@@ -31,7 +31,10 @@ use crate::{
     output::{Format, Output},
 };
 use corduroy_client::Credentials;
-use corduroy_runtime::program;
+use corduroy_runtime::{
+    config::{ADMIN_PORT, GRPC_PORT},
+    program,
+};
 use serde_json::{Value, json};
 use std::{
     collections::VecDeque,
@@ -291,8 +294,8 @@ async fn print_links(out: &mut Output, layout: &Layout, credentials: Option<&Cre
 /// Prints commands to try, with the flags that they need for this cluster.
 fn print_examples(out: &mut Output, layout: &Layout, children: &Children) -> Result<(), Failure> {
     let found = default_credentials();
-    let grpc = layout.flags(found.as_deref(), "--grpc", 7000, Member::grpc);
-    let admin = layout.flags(found.as_deref(), "--admin", 7200, Member::admin);
+    let grpc = layout.flags(found.as_deref(), "--grpc", GRPC_PORT, Member::grpc);
+    let admin = layout.flags(found.as_deref(), "--admin", ADMIN_PORT, Member::admin);
     let me = program_name();
     let first = &layout.members[0];
 

@@ -18,7 +18,7 @@
 //! - `server` accepts connections. `dispatch` takes a request to its handler. On that way, `origin` refuses requests of
 //!   other web sites, `access` checks the principal, and `failure_alerts` records failures.
 //! - `extract`, `paging` and `caller` are the extractors of handlers. `call` sends their commands and queries, also for
-//!   gRPC. `idempotency`, `session_token` and `consistency` handle the headers of the same names.
+//!   gRPC. `idempotency`, `session_token` and `consistency` handle their headers.
 //!
 //! **Invariant**: only this module maps errors to HTTP status codes. The console passes on the status that it gets from
 //! the routes.
