@@ -27,6 +27,7 @@ impl Partition {
         self.core.order.lock().expect("no panic while it is locked").clone()
     }
 
+    /// Tells the state machine of a service which builds the nodes with its replicas run.
     pub(crate) fn set_deployment(&self, deployment: &Deployment) {
         self.core.applied.set_deployment(deployment);
     }
@@ -117,11 +118,12 @@ impl Partition {
             && self.may_be_elected(self.last())
     }
 
-    /// Whether this replica may vote for a candidate whose log ends with `last`, which may be itself.
+    /// Whether a candidate whose log ends with `last` may be elected with the vote of this replica. The candidate may be this replica.
     ///
-    /// A replica that has moved away and back has lost the entries that it once acknowledged, and copies old memberships in which it
-    /// votes. If it voted by its new log, nodes that missed the move could elect a second leader. So it votes only for a log that is at
-    /// least as up to date as its old one.
+    /// When a replica moves away from a node, its entries are deleted. If it later moves back, it copies the log again from the start,
+    /// and so passes through old memberships in which this node is a voter. With its short new log it would vote for candidates that lack
+    /// entries it once acknowledged, and nodes that missed the move could elect a second leader. So a candidate must be at least as up to
+    /// date as the log that was deleted.
     pub(crate) fn may_be_elected(&self, last: Option<LogId>) -> bool {
         last >= self.core.log.wal().last_before_reset()
     }
@@ -172,6 +174,7 @@ impl Partition {
         let answers = metrics.heartbeat.iter().flatten().filter_map(|(node, at)| Some((*node, **at.as_ref()?)));
         let answers = answers.chain(quiet.unwrap_or_default());
 
+        // The router allows a slow link more time.
         let limit = |node| host.timing.election_min + host.peers.router().patience(node);
         answers.filter(|(node, at)| at.elapsed() < limit(*node)).map(|(node, _)| node).collect()
     }

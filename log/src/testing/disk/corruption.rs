@@ -61,7 +61,7 @@ pub struct CorruptedFile {
     pub corruption: Corruption,
 }
 
-/// A copy of all files of a disk.
+/// A copy of all files of a disk: each path with its content, or with `None` for a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskImage(Vec<(PathBuf, Option<Vec<u8>>)>);
 

@@ -27,7 +27,7 @@ pub struct ConfigSources {
 }
 
 impl ConfigSources {
-    /// Uses the `CORDUROY_` environment variables of this process. Other variables may have any bytes.
+    /// Uses the `CORDUROY_` environment variables of this process. Other variables are ignored, even if they are not UTF-8.
     pub fn with_process_environment(mut self) -> Self {
         let text = |bytes: OsString| bytes.to_string_lossy().into_owned();
         let all = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
@@ -108,7 +108,7 @@ fn merge_sources(sources: &ConfigSources, keys: &[&str]) -> Result<SettingsReade
 
 /// The keys of a node and of its application in a configuration file, such as `limits.record`. They are also read from
 /// the environment: `limits.record` is `CORDUROY_LIMITS_RECORD`, and `node_id` and `nodes` are named like their flags,
-/// `CORDUROY_ID` and `CORDUROY_PEERS`. Secrets are refused there.
+/// `CORDUROY_ID` and `CORDUROY_PEERS`. Secrets cannot be given in the environment.
 pub fn keys<A>(read_own: impl Fn(&mut SettingsReader) -> A) -> Vec<String> {
     let mut reader = SettingsReader::default();
     // This configuration is empty, so it is not valid. But all settings are read.

@@ -101,7 +101,7 @@ impl<S: Service> Sources<S> {
     /// Sends a command to an aggregate on a schedule: the five fields of cron and a time zone, such as
     /// `"30 2 * * MON-FRI Europe/Berlin"`. It needs the feature `cron`. With an invalid one, the node does not start.
     ///
-    /// Each time fires once, also across failovers. All times that were missed during an outage fire once together.
+    /// Each occurrence fires once, also across failovers. After an outage, the command is sent once for all that were missed.
     pub fn schedule(&mut self, schedule: &str, key: &str, command: S::Command) {
         self.schedules.push(DeclaredSchedule { key: key.to_owned(), schedule: schedule.to_owned(), command });
     }
@@ -207,7 +207,7 @@ impl<T> Received<T> {
         })
     }
 
-    /// An event that was read without its record.
+    /// An event whose record is not at hand, so that it has no headers.
     pub(crate) fn of_event(data: T, key: &str, partition: u32, at: At) -> Self {
         Received {
             data,

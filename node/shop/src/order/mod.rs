@@ -1,10 +1,12 @@
 //! Orders and their checkout.
 //!
 //! - `rules`: the order service with its checkout saga.
-//! - `http`: creates orders, changes their lines and checks them out. `placing`: places complete orders. `delivering`:
+//! - `http`: creates orders, changes their lines and checks them out. `placing`: creates an order with all its lines, and checks it out, in one request.
+//!   `delivering`:
 //!   marks orders as delivered. `listing`: lists of orders. `json`: orders as JSON. `lookup`: finds an order by id or
 //!   reference.
-//! - `page`, `list_page`: the pages of the console.
+//! - `page`, `list_page`: the pages of the console. `command`: the subcommand `shop order`. `webhook`: a body format for webhooks
+//!   about orders.
 pub(crate) mod command;
 pub mod rules;
 

@@ -26,7 +26,7 @@ struct CloudEvent<'r> {
     /// A key that cannot be a subject: it is empty, binary, or has control characters.
     #[serde(skip_serializing_if = "Option::is_none")]
     keybase64: Option<String>,
-    /// JSON in a text, because attributes cannot be lists.
+    /// A string that contains JSON, because attributes cannot be lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     headers: Option<String>,
     time: String,
@@ -45,7 +45,7 @@ pub(crate) fn body_of(
     call: &Call,
     record: &Record,
 ) -> Option<Vec<u8>> {
-    // Only test events come from this topic. Filters do not apply to them.
+    // This topic has only the events that an operator sends to try a webhook. Filters do not apply to them.
     if call.topic == Webhook::NAME {
         return Some(cloud_event(cluster, decoder, call, record));
     }

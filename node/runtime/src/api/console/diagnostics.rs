@@ -5,11 +5,13 @@ use askama::Template;
 use axum::response::Response;
 use jiff::{SignedDuration, Timestamp};
 
-/// Maximum number of elections that the page lists.
+/// Maximum number of elections that `elections.html` lists.
 const MAX_ELECTIONS: usize = 500;
 
+/// Defines the handler `$name` and the template struct `$page`. `$warnings` is the method of [`Diagnostics`] whose findings the page shows
+/// first. `$election_hours`: how far back it lists elections; 0 for pages without them.
 macro_rules! page {
-    ($name:ident, $page:ident, $title:literal, $template:literal, $warnings:ident, $since:expr) => {
+    ($name:ident, $page:ident, $title:literal, $template:literal, $warnings:ident, $election_hours:expr) => {
         #[derive(Template)]
         #[template(path = $template)]
         struct $page {
@@ -18,8 +20,10 @@ macro_rules! page {
         }
 
         pub(super) async fn $name(request: PageRequest) -> Response {
-            let path =
-                format!("/_corduroy/diagnostics?since={}", Timestamp::now() - SignedDuration::from_hours($since));
+            let path = format!(
+                "/_corduroy/diagnostics?since={}",
+                Timestamp::now() - SignedDuration::from_hours($election_hours)
+            );
             let all = request.get::<Diagnostics>(&path).await;
             request.show($title, all.map(|all| $page { warnings: all.$warnings(), all }))
         }
@@ -31,11 +35,12 @@ page!(disks, Disks, "Disks", "disks.html", filling_disks, 0);
 page!(elections, Elections, "Elections", "elections.html", failed_leaders, 7 * 24);
 page!(backups, Backups, "Backups", "backups.html", old_backup, 0);
 
-/// Growth for people, such as `+4.1 GB`.
+/// For the templates: a change of size, such as `+4.1 GB`.
 fn growth(bytes: &i64) -> String {
     format!("{}{}", ["-", "", "+"][(bytes.signum() + 1) as usize], format::size(bytes.unsigned_abs()))
 }
 
+/// For the templates: a number of seconds, in a fitting unit.
 fn whole_seconds(seconds: &u64) -> String {
     format::seconds(*seconds as f64)
 }
