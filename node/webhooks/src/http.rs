@@ -81,7 +81,7 @@ pub(crate) fn routes(config: WebhookConfig) -> Routes {
 
 /// Body of `POST /_corduroy/webhooks`.
 #[derive(Debug, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct CreateRequest {
     url: String,
     topics: Vec<String>,
@@ -98,7 +98,7 @@ struct CreateRequest {
 
 /// Selects events of the topics. Empty: all.
 #[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 struct Filter {
     types: Vec<String>,
     key: Option<String>,
@@ -408,6 +408,7 @@ async fn show(webhooks: Caller<Webhook>, Path(id): Path<String>) -> Result<Json<
 
 /// Body of `PATCH /_corduroy/webhooks/{id}`.
 #[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 struct UpdateRequest {
     state: Option<String>,
     url: Option<String>,

@@ -30,6 +30,9 @@ pub enum DeadLetterKind {
 }
 
 impl DeadLetterKind {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Refused, Self::Invalid, Self::Fault, Self::Exhausted, Self::Expired, Self::Undeliverable];
+
     /// The name in the log and in the API, such as `expired`.
     pub fn name(self) -> &'static str {
         match self {

@@ -12,7 +12,7 @@ use crate::{
     },
     engine::calls::derived_id,
     security::access::Right,
-    service::Content,
+    service::{Content, DeadLetterKind},
 };
 use axum::{
     http::{HeaderName, StatusCode, header},
@@ -42,7 +42,7 @@ pub(super) fn routes() -> Routes {
         .refuses(&["unknown-dead-letter"]);
     let redrive_all = post(redrive_all)
         .summary("Retry all dead letters that match a filter")
-        .optional_body::<Filter>()
+        .optional_body::<RedriveFilter>()
         .example(r#"{"service":"billing","reason":"exhausted"}"#)
         .json::<RedriveResult>(StatusCode::ACCEPTED, "retried");
     let redrive = post(redrive)
@@ -215,7 +215,29 @@ struct Filter {
     key: Option<String>,
 }
 
+/// Selects the dead letters to retry. Fields that are missing match all, so an unknown one is refused.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RedriveFilter {
+    /// Only those of this service.
+    service: Option<String>,
+    /// Only those with this reason, as in the list.
+    reason: Option<String>,
+    /// Only those with this event key.
+    key: Option<String>,
+}
+
 impl Filter {
+    fn check_reason(&self) -> Result<(), Problem> {
+        let known = DeadLetterKind::ALL.map(DeadLetterKind::name);
+        match self.reason.as_deref().filter(|reason| !known.contains(reason)) {
+            Some(unknown) => {
+                Err(Problem::malformed("reason", format!("{unknown:?} is not one of {}", known.join(", "))))
+            }
+            None => Ok(()),
+        }
+    }
+
     fn matches(&self, letter: &DeadLetter) -> bool {
         let is = |wanted: &Option<String>, what: &str| wanted.as_ref().is_none_or(|wanted| wanted == what);
         is(&self.reason, &letter.reason) && is(&self.key, &letter.key)
@@ -224,6 +246,7 @@ impl Filter {
 
 /// All dead letters that match a filter, sorted by service, partition and number.
 async fn find_all(call: &Call, filter: &Filter) -> Result<Vec<DeadLetter>, Problem> {
+    filter.check_reason()?;
     let partitions = partitions_of(call, filter.service.as_deref())?;
     let answers = partitions.iter().map(|at| call.query(*at, query_call::What::Letters(true)));
     let answers = future::try_join_all(answers).await?;
@@ -336,8 +359,9 @@ impl RedriveResult {
 }
 
 /// Retries all dead letters that match a filter, one after the other.
-async fn redrive_all(call: Call, filter: Option<Json<Filter>>) -> Result<Response, Problem> {
-    let Json(filter) = filter.unwrap_or_default();
+async fn redrive_all(call: Call, body: Option<Json<RedriveFilter>>) -> Result<Response, Problem> {
+    let Json(RedriveFilter { service, reason, key }) = body.unwrap_or_default();
+    let filter = Filter { service, reason, key };
     [&filter.service, &filter.reason, &filter.key].into_iter().flatten().for_each(|text| call.audit_object(text));
 
     let mut result = RedriveResult::default();
@@ -353,7 +377,7 @@ async fn redrive_all(call: Call, filter: Option<Json<Filter>>) -> Result<Respons
 
 /// Body of a request to discard a dead letter.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 struct Discard {
     reason: String,
 }

@@ -46,7 +46,7 @@ pub(crate) fn routes() -> Routes {
         .media("text/event-stream")
         .response(StatusCode::OK, "server-sent events; Last-Event-ID resumes the stream")
         .refuses(&["unknown-topic", "rule-violated"]);
-    Routes::new().route("/_corduroy/streams/{topic}", stream)
+    Routes::new().route("/_corduroy/streams/{topic}", stream).strict()
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -207,8 +207,12 @@ async fn read_request(
 
 /// Parses the position in a field of a request. Refuses a position in other partitions than these.
 fn parse_position(field: &str, text: &str, only: Option<u32>, partitions: &[u32]) -> Result<Position, Problem> {
-    let malformed = || Problem::malformed(field, "expected an offset, or PARTITION:OFFSET pairs such as 0:17,1:20");
-    Position::parse(text, only).filter(|position| position.is_within(partitions)).ok_or_else(malformed)
+    let expected = match only {
+        Some(_) => "expected an offset, or PARTITION:OFFSET pairs such as 0:17,1:20",
+        None => "expected PARTITION:OFFSET pairs such as 0:17,1:20; an offset alone needs the parameter `partition`",
+    };
+    let position = Position::parse(text, only).filter(|position| position.is_within(partitions));
+    position.ok_or_else(|| Problem::malformed(field, expected))
 }
 
 /// Refuses a position that lies after records which a restore from a backup has lost. New records reuse those offsets, and the
