@@ -17,10 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Problems that every mutation can return.
 const MUTATIONS: [&str; 11] = [
     "malformed",
+    "cross-site",
     "too-slow",
     "too-large",
     "unsupported-encoding",
-    "idempotency-mismatch",
     "rate-limited",
     "no-quorum",
     "cluster-held",
@@ -275,7 +275,14 @@ impl<'k> DocumentBuilder<'k> {
             _ => &MUTATIONS,
         };
         let of_access: &[&str] = if is_public { &[] } else { &["not-signed-in", "not-allowed"] };
-        let mut responses = problem_responses(&[common, of_access, &described.problems].concat(), self.kinds);
+        let of_keys: &[&str] = match described.conventions {
+            _ if method.is_safe() => &[],
+            Conventions::Services => &["idempotency-mismatch"],
+            // These routes refuse idempotency keys.
+            _ => &["rule-violated"],
+        };
+        let problems = [&["unknown-host"], common, of_access, of_keys, &described.problems].concat();
+        let mut responses = problem_responses(&problems, self.kinds);
 
         for Success { status, schema, description } in &described.successes {
             let mut response = json!({ "description": description });

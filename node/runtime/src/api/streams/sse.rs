@@ -43,6 +43,7 @@ pub(crate) fn routes() -> Routes {
         .access(Access::Topic)
         .summary("Stream the records of a topic")
         .query::<StreamQuery>()
+        .header("Last-Event-ID", "The id of the last event received. The stream continues after it.")
         .media("text/event-stream")
         .response(StatusCode::OK, "server-sent events; Last-Event-ID resumes the stream")
         .refuses(&["unknown-topic", "rule-violated"]);
