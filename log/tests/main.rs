@@ -3,6 +3,7 @@
 
 mod example;
 mod fuzz_corpus;
+mod halt;
 mod log;
 mod queue_models;
 mod telemetry;

@@ -28,6 +28,7 @@ impl Instant {
     }
 
     /// Nanoseconds since the origin of the clock, which is arbitrary.
+    #[cfg(feature = "testing")]
     pub(crate) const fn as_nanos(self) -> u64 {
         self.0
     }

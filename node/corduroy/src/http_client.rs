@@ -11,6 +11,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use serde_json::Value;
 use std::{
+    collections::BTreeMap,
     error::Error,
     fmt,
     net::IpAddr,
@@ -304,6 +305,7 @@ impl HttpClient {
         let why = format!("a timeout of {time_limit:?} is too short");
         let mut error = RequestError { effect: RequestEffect::NotSent, is_answer: false, why };
         let mut without_route = 0;
+        let mut last_of_node = BTreeMap::new();
 
         for attempt in 0.. {
             let left = time_limit.saturating_sub(began.elapsed());
@@ -340,8 +342,15 @@ impl HttpClient {
 
             without_route = 0;
             tracing::debug!(path = request.path, error = %last, "retrying the request");
+            last_of_node.insert(self.address(node), last.why.clone());
             error = last.after(error);
             tokio::time::sleep(Duration::from_millis(5 * u64::from(attempt.min(10) + 1))).await;
+        }
+
+        // The last error alone would blame a node that only waits for those that are down.
+        if !error.is_answer && error.effect == RequestEffect::Unknown && last_of_node.len() > 1 {
+            let each = Vec::from_iter(last_of_node.into_values()).join("; ");
+            error.why = format!("no node answered within its share of {time_limit:?}: {each}");
         }
         Err(error)
     }

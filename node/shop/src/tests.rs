@@ -195,8 +195,6 @@ async fn invalid_input_is_refused_with_its_path() {
         (Method::POST, "/_corduroy/dead-letters/redrive", r#"{"servce":"order"}"#, "malformed", "servce"),
         (Method::POST, "/_corduroy/dead-letters/redrive", r#"{"reason":"nope"}"#, "malformed", "reason"),
         (Method::POST, "/_corduroy/dead-letters/order-0-1/discard", r#"{"reson":"x"}"#, "malformed", "reson"),
-        (Method::POST, "/_corduroy/webhooks", r#"{"filtr":{}}"#, "malformed", "filtr"),
-        (Method::POST, "/_corduroy/webhooks", r#"{"filter":{"typs":[]}}"#, "malformed", "filter.typs"),
         (Method::GET, "/_corduroy/streams/order?form=earliest", "", "malformed", "form"),
         (Method::GET, "/campaign-events/x", "", "malformed", "id"),
         (Method::GET, "/event-campaigns/live?to=2024-11-29", "", "malformed", "to"),

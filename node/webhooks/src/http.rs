@@ -461,3 +461,20 @@ async fn send_test(webhooks: Caller<Webhook>, Path(id): Path<String>) -> Result<
     execute(&webhooks, names::id("id", &id)?, Command::Test(pb::Test {})).await?;
     Ok((StatusCode::ACCEPTED, [(header::LOCATION, format!("/_corduroy/webhooks/{id}"))]))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn misspelled_fields_are_refused() {
+        let errors = [
+            serde_json::from_str::<CreateRequest>(r#"{"filtr":{}}"#).map(drop),
+            serde_json::from_str::<CreateRequest>(r#"{"filter":{"typs":[]}}"#).map(drop),
+            serde_json::from_str::<UpdateRequest>(r#"{"stat":"paused"}"#).map(drop),
+        ];
+        for error in errors {
+            assert!(error.is_err_and(|error| error.to_string().starts_with("unknown field")));
+        }
+    }
+}

@@ -1,7 +1,7 @@
 //! Orders and their checkout.
 //!
 //! - `rules`: the order service with its checkout saga.
-//! - `http`: creates orders, changes their lines and checks them out. `placing`: creates an order with all its lines, and checks it out, in one request.
+//! - `http`: creates orders, changes their lines and checks them out. `placing`: creates an order with all its lines in one request.
 //!   `delivering`:
 //!   marks orders as delivered. `listing`: lists of orders. `json`: orders as JSON. `lookup`: finds an order by id or
 //!   reference.
