@@ -45,7 +45,8 @@ fn cancelled_append_returns_its_producer_with_the_next_epoch() {
     sim.run(async {
         let pool = Arc::new(ProducerPool::default());
         let rng = sim.env(1).rng;
-        let (first, second) = (pool.clone().lease(&*rng).await, pool.clone().lease(&*rng).await);
+        let first = pool.clone().lease(&*rng).await;
+        let second = pool.clone().lease(&*rng).await;
         assert_ne!(first.stamp.producer, second.stamp.producer, "concurrent appends share an id");
         let stamp = first.stamp;
         drop(first);
