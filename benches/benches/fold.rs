@@ -2,7 +2,11 @@
 #![allow(missing_docs, reason = "criterion's macros generate undocumented items")]
 
 use corduroy_benches::{RECORD, records};
-use corduroy_log::{NewRecord, ProducerId, ProducerStamp, batch::Batch, testing::FoldBench};
+use corduroy_log::{
+    NewRecord, ProducerId, ProducerStamp,
+    batch::Batch,
+    testing::{CursorCommit, FoldBench},
+};
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use std::hint::black_box;
 
@@ -69,7 +73,7 @@ fn cursors(c: &mut Criterion) {
     for count in CURSORS {
         let fold = FoldBench::new(false);
         fold.apply(&FoldBench::batch(&records(1, RECORD), None));
-        let commits: Vec<_> = (0..count).map(|n| (format!("cursor-{n}"), n % 2)).collect();
+        let commits: Vec<_> = (0..count).map(|n| CursorCommit { name: format!("cursor-{n}"), offset: n % 2 }).collect();
         let batches: Vec<Batch> = commits.chunks(64).map(FoldBench::cursor_commits).collect();
         let mut turn = batches.iter().cycle();
         group.bench_function(BenchmarkId::new("existing cursors", count), |b| {

@@ -1,5 +1,6 @@
 //! Calls between nodes, for the application that is built on the log. The log transports their payloads without reading
 //! them.
+use crate::error::ServeError;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::{fmt, sync::Arc};
@@ -20,10 +21,10 @@ impl Calls {
         self.0.is_some()
     }
 
-    pub(crate) async fn answer(&self, call: Bytes) -> Result<Bytes, String> {
+    pub(crate) async fn answer(&self, call: Bytes) -> Result<Bytes, ServeError> {
         match &self.0 {
-            Some(answer) => answer(call).await,
-            None => Err("this node handles no calls".into()),
+            Some(answer) => answer(call).await.map_err(ServeError::CallRefused),
+            None => Err(ServeError::NoCallHandler),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Errors, grouped by what the caller should do next.
 use crate::{
     halt::Halt,
-    id::{NodeId, Offset},
+    id::{LogId, NodeId, Offset, PartitionId, Vote},
     producer::ProducerId,
 };
 use corduroy_proto::ErrorKind;
@@ -287,6 +287,42 @@ pub struct FreeSpace {
     pub free: u64,
     /// Free space that is needed before appends are accepted again.
     pub needed: u64,
+}
+
+/// Why this node does not serve a request of another node. The other node gets the text.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ServeError {
+    #[error("partition {0} is not running here")]
+    PartitionNotRunning(PartitionId),
+    #[error("this node does not run the service")]
+    ServiceNotRunning,
+    #[error("this node's disk is full")]
+    DiskFull,
+    #[error("busy: {0} appends are not on disk yet")]
+    TooManyAppends(u64),
+    #[error("busy: {used} bytes are not on disk yet, the limit is {limit}")]
+    TooManyBytes { used: u64, limit: u64 },
+    #[error("busy: {0} feeds are open on this connection")]
+    TooManyFeeds(usize),
+    #[error("{partition} ends at offset {end} here")]
+    OffsetOutOfRange { partition: String, end: Offset },
+    #[error("this replica lacks these entries")]
+    MissingEntries,
+    #[error("these entries are more than a block")]
+    BlockTooLarge,
+    #[error("the snapshot has no last entry")]
+    SnapshotWithoutEntry,
+    #[error("a snapshot up to entry {last} cannot come from a node with the vote {vote:?}")]
+    SnapshotVote { last: LogId, vote: Vote },
+    #[error("this node handles no calls")]
+    NoCallHandler,
+    /// The application has refused a call with this text.
+    #[error("{0}")]
+    CallRefused(String),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
 /// Why a node's log could not be opened.

@@ -108,8 +108,8 @@ pub async fn join(
     let dir = &request.dir;
     let _lock = Identity::claim(disk.as_ref(), dir)?;
     let saved = load(disk.as_ref(), dir)?.filter(|saved| saved.cluster_id[..] == request.cluster.0);
-    let known = known_member(Identity::find(disk.as_ref(), dir)?.as_ref(), saved.as_ref());
-    if let Some(member) = known.map_err(|why| JoinError::Refused(format!("{} {why}", dir.display())))? {
+    let identity = Identity::find(disk.as_ref(), dir)?;
+    if let Some(member) = known_member(dir, identity.as_ref(), saved.as_ref())? {
         return Ok(member);
     }
 
@@ -192,16 +192,20 @@ async fn ask_contacts(
     }
 }
 
-/// The member to which a data directory belongs already, if there is one. The caller puts the path of the directory in front of the
-/// error text.
-fn known_member(identity: Option<&Identity>, saved: Option<&JoiningNode>) -> Result<Option<JoinedNode>, String> {
+/// The member to which the data directory `dir` belongs already, if there is one.
+fn known_member(
+    dir: &Path,
+    identity: Option<&Identity>,
+    saved: Option<&JoiningNode>,
+) -> Result<Option<JoinedNode>, JoinError> {
     let joined = saved.and_then(member);
     let Some(&Identity { node: id, incarnation, joined: has_joined, .. }) = identity else { return Ok(joined) };
     match joined.filter(|joined| (joined.id, joined.incarnation) == (id, incarnation)) {
-        None if !has_joined => Err(format!(
-            "belongs to node {id}, which was never part of its cluster. Delete the directory. If a restore was writing it, \
-             restore again; otherwise the node gets a new id"
-        )),
+        None if !has_joined => Err(JoinError::Refused(format!(
+            "{} belongs to node {id}, which was never part of its cluster. Delete the directory. If a restore was \
+             writing it, restore again; otherwise the node gets a new id",
+            dir.display()
+        ))),
         None => Ok(Some(JoinedNode { id, incarnation, nodes: Vec::new() })),
         joined => Ok(joined),
     }

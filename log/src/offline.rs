@@ -10,14 +10,13 @@ mod stopped_node;
 
 pub(crate) use stopped_node::{LaterBase, Overlap, READ_BYTES, StoppedNode};
 
-use self::stopped_node::UnreadableBase;
 use crate::{
     batch::Batch,
     cluster::{CLUSTER_TOPIC, Map, MapReplay},
     error::{LogError, OpenError},
     id::{LogId, PartitionId},
     partition::{
-        checkpoint::Archive,
+        checkpoint::{Archive, UnreadableCheckpoint},
         fold::{Fold, FoldOptions},
     },
     raft::ApplyResult,
@@ -51,7 +50,7 @@ pub struct Dump {
     /// The archive of the base, until it is read.
     archive: Option<ArchiveCursor>,
     /// Why the log after that archive cannot be read.
-    damaged_base: Option<UnreadableBase>,
+    damaged_base: Option<UnreadableCheckpoint>,
     ready: VecDeque<Record>,
     overlap: Option<Overlap>,
     warnings: Vec<String>,

@@ -10,6 +10,7 @@ use crate::{
     calls::Calls,
     cluster::{ClusterMap, Controller, HostedPartitions},
     connection_audit::{ConnectionAudit, RefusalCounter},
+    error::ServeError,
     feed::FeedServer,
     id::{NodeId, PartitionId},
     partition::Partition,
@@ -277,7 +278,7 @@ impl Caller {
             return;
         }
         let Some(partition) = running(&self.serving.hosted, partition) else {
-            self.answers.fail(stream, format!("partition {partition} is not running here"));
+            self.answers.fail(stream, ServeError::PartitionNotRunning(partition).to_string());
             return;
         };
 
@@ -295,8 +296,7 @@ impl Caller {
         // The stream was closed by an error that the caller will see soon.
         let Some(incoming) = self.streams.get(&stream) else { return };
 
-        let pending =
-            incoming.pending.take(1).map_err(|pending| format!("busy: {pending} appends are not on disk yet"));
+        let pending = incoming.pending.take(1).map_err(ServeError::TooManyAppends);
         let admitted = pending.and_then(|pending| Ok([pending, self.admit(incoming.partition, &append)?]));
         let accepted = match admitted {
             Ok(admitted) => {
@@ -307,7 +307,8 @@ impl Caller {
                     damage.to_string()
                 })
             }
-            Err(why) => {
+            Err(error) => {
+                let why = error.to_string();
                 // Only at debug level: the leader retries ten times a second, and the log file may be on the disk that
                 // is full.
                 tracing::debug!(peer = self.peer, why, "no room for an append");
@@ -329,7 +330,7 @@ impl Caller {
 
     /// Reserves memory for an append until it is on disk, and checks the free disk space. The leader retries after a
     /// pause.
-    fn admit(&self, partition: PartitionId, append: &AppendBatch) -> Result<Permit, String> {
+    fn admit(&self, partition: PartitionId, append: &AppendBatch) -> Result<Permit, ServeError> {
         let ServerContext { received, vitals, .. } = &*self.serving;
         let bytes = append_size(append) as u64;
 
@@ -337,12 +338,10 @@ impl Caller {
         if !vitals.takes_entries(received.used() + bytes)
             && !batches.all(|entry| is_essential(vitals, partition, entry))
         {
-            return Err("this node's disk is full".into());
+            return Err(ServeError::DiskFull);
         }
 
-        received
-            .take(bytes)
-            .map_err(|used| format!("busy: {used} bytes are not on disk yet, the limit is {}", received.limit()))
+        received.take(bytes).map_err(|used| ServeError::TooManyBytes { used, limit: received.limit() })
     }
 
     fn request(&self, request: PeerRequest) {
@@ -536,7 +535,7 @@ async fn handle_heartbeat(hosted: Arc<HostedPartitions>, beat: Heartbeat) -> Hea
     let id = PartitionId(beat.partition);
     let outcome = match running(&hosted, id) {
         Some(partition) => append_outcome(&partition, raft::heartbeat_request(&beat)).await,
-        None => Outcome::Failed(format!("partition {id} is not running here")),
+        None => Outcome::Failed(ServeError::PartitionNotRunning(id).to_string()),
     };
     HeartbeatAck { partition: id.0, ack: Some(AppendAck { outcome: Some(outcome), ..AppendAck::default() }) }
 }
@@ -563,7 +562,7 @@ async fn answer(serving: Arc<ServerContext>, peer: NodeId, request: PeerRequest,
     let body = match request.body {
         Some(peer_request::Body::Call(call)) => match serving.calls.answer(call).await {
             Ok(answer) => peer_response::Body::Answer(answer),
-            Err(why) => peer_response::Body::Unavailable(why),
+            Err(error) => unavailable(error),
         },
         Some(peer_request::Body::Payload(id)) => {
             let read = match serving.controller.get() {
@@ -600,7 +599,7 @@ async fn answer(serving: Arc<ServerContext>, peer: NodeId, request: PeerRequest,
 /// Handles a request to one partition.
 async fn handle_request(hosted: &HostedPartitions, id: PartitionId, body: peer_request::Body) -> peer_response::Body {
     let Some(partition) = running(hosted, id) else {
-        return peer_response::Body::Unavailable(format!("partition {id} is not running here"));
+        return unavailable(ServeError::PartitionNotRunning(id));
     };
 
     match body {
@@ -618,20 +617,20 @@ async fn handle_request(hosted: &HostedPartitions, id: PartitionId, body: peer_r
         // Boxed, because the future is large and the request is rare.
         peer_request::Body::Snapshot(chunk) => {
             let received = Box::pin(partition.receive_snapshot(chunk)).await;
-            received.map_or_else(peer_response::Body::Unavailable, peer_response::Body::Snapshot)
+            received.map_or_else(unavailable, peer_response::Body::Snapshot)
         }
         peer_request::Body::ReadReplica(request) => {
             peer_response::Body::ReadReplica(Box::pin(partition.read_replica(request.part)).await)
         }
         peer_request::Body::ArchiveBlock(request) => {
             let block = Box::pin(partition.read_archive_block(request)).await;
-            block.map_or_else(peer_response::Body::Unavailable, peer_response::Body::Payload)
+            block.map_or_else(unavailable, peer_response::Body::Payload)
         }
         peer_request::Body::WithoutNode(node) => peer_response::Body::WithoutNode(partition.without_node(node)),
         peer_request::Body::SourceOffset(request) => {
             let answer = Box::pin(partition.listener_offset(&request)).await;
             let answer = answer.map(|offset| pb::SourceOffsetResponse { offset });
-            answer.map_or_else(peer_response::Body::Unavailable, peer_response::Body::SourceOffset)
+            answer.map_or_else(unavailable, peer_response::Body::SourceOffset)
         }
         peer_request::Body::Call(_) | peer_request::Body::Payload(_) | peer_request::Body::QuietHeartbeat(_) => {
             unreachable!("these are handled before")
@@ -641,6 +640,10 @@ async fn handle_request(hosted: &HostedPartitions, id: PartitionId, body: peer_r
         }
         peer_request::Body::Append(append) => peer_response::Body::Append(partition.answer_append(append).await),
     }
+}
+
+fn unavailable(error: ServeError) -> peer_response::Body {
+    peer_response::Body::Unavailable(error.to_string())
 }
 
 async fn answer_vote(partition: &Partition, request: &pb::VoteRequest) -> peer_response::Body {

@@ -4,8 +4,8 @@ use crate::simulation::retention::{
 };
 use corduroy_log::{
     AccessGrant, CommandBatch, Log, LogError, MemberState, NewRecord, NewTopic, NodeId, Offset, PartitionId, Timestamp,
-    backup::{BackupError, RestoreSource, RestoreSummary},
-    testing::{Corruption, Sim, SimCluster},
+    backup::{BackupError, RestoreSource},
+    testing::{Corruption, RestoredCluster, Sim, SimCluster},
     world,
 };
 use std::{
@@ -17,13 +17,13 @@ use std::{
 pub const VAULT: NodeId = 10;
 
 /// Restores the backup on its machine, and starts the new node.
-pub async fn restore(cluster: &SimCluster) -> (SimCluster, RestoreSummary) {
+pub async fn restore(cluster: &SimCluster) -> RestoredCluster {
     let restored = try_restore(cluster).await.unwrap();
-    restored.0.start().await;
+    restored.cluster.start().await;
     restored
 }
 
-async fn try_restore(cluster: &SimCluster) -> Result<(SimCluster, RestoreSummary), BackupError> {
+async fn try_restore(cluster: &SimCluster) -> Result<RestoredCluster, BackupError> {
     cluster.restore(VAULT, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await
 }
 
@@ -34,7 +34,7 @@ pub fn own_directory() -> RestoreSource {
 /// The largest file of the backup.
 fn largest_file(sim: &Sim) -> (PathBuf, u64) {
     let image = sim.copy_disk(VAULT);
-    image.files().map(|(path, bytes)| (path.to_owned(), bytes.len() as u64)).max_by_key(|(_, len)| *len).unwrap()
+    image.files().map(|file| (file.path.to_owned(), file.content.len() as u64)).max_by_key(|(_, len)| *len).unwrap()
 }
 
 /// Lets the listening service record that it has read these offsets.
@@ -70,7 +70,7 @@ fn restored_cluster_has_all_records_and_grows_to_three_nodes() {
         assert!(old_start > 150 && backup.bytes < 1_700_000, "it has a base with a table: {old_start}, {backup:?}");
         append(&cluster, TABLE, 460..470).await;
 
-        let (restored, summary) = restore(&cluster).await;
+        let RestoredCluster { cluster: restored, summary } = restore(&cluster).await;
         assert_eq!((summary.node.id, summary.topics, summary.left_out), (6, 1, 0));
         assert!(summary.warnings[0].contains("under the same names: ada."), "{summary:?}");
         assert_eq!(check_records(&restored, VAULT, TABLE, 460).await, old_start);
@@ -112,7 +112,7 @@ fn name_that_a_restore_has_revoked_keeps_its_time_of_creation() {
         cluster.back_up(VAULT).await.unwrap();
 
         // The node restarts from a checkpoint.
-        let (restored, _) = restore(&cluster).await;
+        let restored = restore(&cluster).await.cluster;
         sim.sleep(120 * SECOND).await;
         restored.kill(VAULT);
         restored.start().await;
@@ -136,7 +136,7 @@ fn later_backup_copies_only_new_entries_and_damaged_files() {
         let second = cluster.back_up(VAULT).await.unwrap();
         assert!((40_000..50_000).contains(&second.new_bytes) && second.partitions == 1, "{second:?}");
         assert_eq!(
-            sim.copy_disk(VAULT).files().filter(|(path, _)| path.extension() == Some("log".as_ref())).count(),
+            sim.copy_disk(VAULT).files().filter(|file| file.path.extension() == Some("log".as_ref())).count(),
             2
         );
 
@@ -144,7 +144,7 @@ fn later_backup_copies_only_new_entries_and_damaged_files() {
         sim.corrupt_file(VAULT, &path, Corruption::FlipBit { offset: len - 9, bit: 0 }).unwrap();
         let third = cluster.back_up(VAULT).await.unwrap();
         assert!(third.new_bytes > 440_000 && third.damaged[0].contains(path.to_str().unwrap()), "{third:?}");
-        check_records(&restore(&cluster).await.0, VAULT, TOPIC, 110).await;
+        check_records(&restore(&cluster).await.cluster, VAULT, TOPIC, 110).await;
     });
 }
 
@@ -168,7 +168,7 @@ fn damaged_file_that_cannot_be_copied_again_stays_and_is_restored() {
 
             let source = RestoreSource::Backup(SimCluster::BACKUP_DIR.into());
             let restoring = cluster.restore_with(VAULT, source, |request| request.truncate_damaged = true);
-            let restored = restoring.await.unwrap().0;
+            let restored = restoring.await.unwrap().cluster;
             restored.start().await;
             check_records(&restored, VAULT, TOPIC, 10).await;
         });
@@ -211,7 +211,7 @@ fn cluster_on_empty_disks_does_not_replace_the_backup() {
         sim.corrupt_file(VAULT, map, flip).unwrap();
         assert!(is_refused().await);
         sim.corrupt_file(VAULT, map, flip).unwrap();
-        check_records(&restore(&cluster).await.0, VAULT, TOPIC, 10).await;
+        check_records(&restore(&cluster).await.cluster, VAULT, TOPIC, 10).await;
     });
 }
 
@@ -232,7 +232,7 @@ fn interrupted_backup_leaves_a_complete_one() {
             sim.power_cut_at(VAULT, operations);
             let is_done = copying.await.unwrap();
             sim.power_cut(VAULT);
-            let (restored, summary) = restore(&cluster).await;
+            let RestoredCluster { cluster: restored, summary } = restore(&cluster).await;
             assert!(summary.topics == 2 || !is_done);
             check_records(&restored, VAULT, TOPIC, 3 * u64::from(summary.topics)).await;
             is_done
@@ -263,7 +263,7 @@ fn restored_service_has_not_read_beyond_the_end_of_its_source() {
         let before = listened(&cluster, 1, source);
         cluster.back_up(VAULT).await.unwrap();
         work.await.unwrap();
-        let (restored, summary) = restore(&cluster).await;
+        let RestoredCluster { cluster: restored, summary } = restore(&cluster).await;
         let read = listened(&restored, VAULT, source);
         let end = bounds(&restored, VAULT, TOPIC).end;
         assert!(0 < before && before <= read && read <= end, "{before} were read before, {read} of {end} now");
@@ -279,7 +279,8 @@ fn directory_of_one_node_of_three_is_enough_to_go_on() {
         append(&cluster, TABLE, 0..400).await;
         let leader = cluster.await_leader(TABLE, 0).await;
         cluster.nodes().into_iter().for_each(|node| cluster.power_cut(node));
-        let (restored, summary) = cluster.restore(leader, own_directory(), &[]).await.unwrap();
+        let RestoredCluster { cluster: restored, summary } =
+            cluster.restore(leader, own_directory(), &[]).await.unwrap();
         assert_eq!((summary.node.id, summary.as_of), (4, None));
         restored.start().await;
         append(&restored, TABLE, 400..401).await;
@@ -296,7 +297,7 @@ fn topic_without_a_replica_must_be_left_out() {
         sim.sleep(SECOND).await;
         let refused = cluster.restore(1, own_directory(), &[]).await.unwrap_err().to_string();
         assert!(refused.contains("missing: single (on nodes {2, 3})"), "{refused}");
-        let (restored, _) = cluster.restore(1, own_directory(), &["single"]).await.unwrap();
+        let restored = cluster.restore(1, own_directory(), &["single"]).await.unwrap().cluster;
         restored.start().await;
         assert!(restored.log(1).unwrap().topics().iter().map(|topic| &topic.name).eq([TOPIC]));
     });
@@ -322,7 +323,7 @@ fn stored_offsets_are_checked_against_every_later_restore() {
         assert_eq!((cluster.log(1).unwrap().restore_id().unwrap(), lost_from(&cluster, 1, 15, 0)), (0, None));
         cluster.power_cut(1);
 
-        let (first, _) = restore(&cluster).await;
+        let first = restore(&cluster).await.cluster;
         append(&first, TOPIC, 10..20).await;
         let first_id = first.log(VAULT).unwrap().restore_id().unwrap();
         assert_eq!([10, 11].map(|offset| lost_from(&first, VAULT, offset, 0)), [None, Some(10)]);
@@ -331,7 +332,7 @@ fn stored_offsets_are_checked_against_every_later_restore() {
         first.back_up(VAULT + 1).await.unwrap();
         first.power_cut(VAULT);
         let backup = RestoreSource::Backup(SimCluster::BACKUP_DIR.into());
-        let (second, _) = first.restore(VAULT + 1, backup, &[]).await.unwrap();
+        let second = first.restore(VAULT + 1, backup, &[]).await.unwrap().cluster;
         second.start().await;
         assert_eq!([20, 21].map(|offset| lost_from(&second, VAULT + 1, offset, first_id)), [None, Some(20)]);
         assert_eq!(lost_from(&second, VAULT + 1, 15, 0), Some(10), "this reader has missed both restores");
@@ -353,7 +354,7 @@ fn restored_uncommitted_record_does_not_count_as_read() {
         assert!(cluster.on(leader, write).await.unwrap().is_err());
         cluster.nodes().into_iter().for_each(|node| cluster.power_cut(node));
 
-        let (restored, _) = cluster.restore(leader, own_directory(), &[]).await.unwrap();
+        let restored = cluster.restore(leader, own_directory(), &[]).await.unwrap().cluster;
         restored.start().await;
         restored.await_leader(TOPIC, 0).await;
         assert_eq!((bounds(&restored, leader, TOPIC).end, lost_from(&restored, leader, 11, 0)), (11, Some(10)));
@@ -386,7 +387,7 @@ fn backup_and_removal_go_on_without_a_lost_partition_if_asked() {
         let unknown = cluster.back_up_without(VAULT, vec!["one/3".into()]).await.unwrap_err();
         assert!(unknown.to_string().contains("no topic or partition"), "{unknown}");
         let backup = cluster.back_up_without(VAULT, vec!["two".into(), format!("one/{lost}")]).await.unwrap();
-        let (restored, summary) = restore(&cluster).await;
+        let RestoredCluster { cluster: restored, summary } = restore(&cluster).await;
         assert_eq!((backup.skipped.len(), summary.warnings.len()), (4, 4), "{summary:?}");
         assert_eq!(append_to_all(&restored, "one").await, all_but_lost);
         restored.kill(VAULT);
@@ -455,7 +456,7 @@ fn run_without_a_source_does_not_spoil_the_backup_of_its_listener() {
 
         let refused = cluster.back_up_without(VAULT, vec![TOPIC.into()]).await.unwrap_err();
         assert!(refused.to_string().contains("report/0 listens to other topics"), "{refused}");
-        check_records(&restore(&cluster).await.0, VAULT, TOPIC, 3).await;
+        check_records(&restore(&cluster).await.cluster, VAULT, TOPIC, 3).await;
     });
 }
 

@@ -12,7 +12,7 @@ use corduroy_log::{
     AppendOptions, CommandBatch, CommittedEntry, Consistency, ContentError, Expect, Log, LogError, Machine,
     MachineFactory, MachineImage, NewRecord, NewTopic, NodeId, Offset, Retention, Table,
     offline::{DumpEnd, dump},
-    testing::{Corruption, Probe, Sim, SimCluster},
+    testing::{Corruption, Probe, RestoredCluster, Sim, SimCluster},
 };
 use std::{
     collections::BTreeMap,
@@ -186,12 +186,12 @@ fn backup_dump_and_restore_have_the_compacted_records() {
         let dumped = dump(&sim.durable_disk(1), Path::new("/data"), TOPIC, 0, DumpEnd::Written).unwrap();
         assert!(dumped.map(|found| found.unwrap().value).eq((0..8).map(|offset| record(offset).value)));
 
-        let (restored, _) = restore(&cluster).await;
+        let restored = restore(&cluster).await.cluster;
         check_reads(&restored, VAULT, 8).await;
         assert_eq!(check_records(&restored, VAULT, TABLE, 8).await, 0);
         restored.kill(VAULT);
 
-        let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
+        let restored = cluster.restore(1, own_directory(), &[]).await.unwrap().cluster;
         restored.start().await;
         check_reads(&restored, 1, 8).await;
     });
@@ -204,7 +204,7 @@ fn expired_records_leave_an_archive() {
         let cluster = start(&sim, 1, retaining(TOPIC, Retention { age: Some(100 * SECOND), bytes: None })).await;
         let secret = |offset| record(offset).value;
         let is_on_disk = |value: Bytes| {
-            sim.copy_disk(1).files().any(|(_, content)| content.windows(64).any(|found| found == &value[..64]))
+            sim.copy_disk(1).files().any(|file| file.content.windows(64).any(|found| found == &value[..64]))
         };
         append(&cluster, TOPIC, 0..2).await;
         sim.sleep(50 * SECOND).await;
@@ -302,7 +302,8 @@ fn restore_takes_damaged_blocks_from_the_archive_of_another_node() {
             damage_record(&sim, node, offset);
         }
 
-        let (restored, summary) = cluster.restore(1, both_directories(&sim), &[]).await.unwrap();
+        let RestoredCluster { cluster: restored, summary } =
+            cluster.restore(1, both_directories(&sim), &[]).await.unwrap();
         restored.start().await;
         check_reads(&restored, 1, 10).await;
         assert!(summary.warnings.iter().all(|warning| !warning.contains("lacks")), "{summary:?}");
@@ -315,7 +316,7 @@ async fn restore_damaged(cluster: &SimCluster) -> (SimCluster, String) {
     assert!(refused.is_err_and(|error| error.to_string().contains("--truncate-damaged")));
 
     let restored = cluster.restore_with(1, own_directory(), |request| request.truncate_damaged = true).await;
-    let (restored, mut summary) = restored.unwrap();
+    let RestoredCluster { cluster: restored, mut summary } = restored.unwrap();
     restored.start().await;
     (restored, summary.warnings.remove(0))
 }
@@ -388,7 +389,7 @@ fn compacted_listener_is_cut_where_the_copy_of_its_source_ends() {
         }
 
         cluster.back_up_without(VAULT, vec![TOPIC.into()]).await.unwrap();
-        let (restored, summary) = restore(&cluster).await;
+        let RestoredCluster { cluster: restored, summary } = restore(&cluster).await;
         assert_eq!((listened(&restored, VAULT, source), summary.left_out > 0), (3, true));
         assert!(summary.warnings[1].starts_with("report/0 ends at offset 0, where a log"), "{summary:?}");
         assert_eq!(cursor_offset(&restored, VAULT, LISTENER).await, Some(0));
@@ -412,7 +413,7 @@ fn compacted_listener_is_cut_where_its_source_ends_in_a_directory() {
         listen(&cluster, source, 3..6).await;
         compact(&cluster, LISTENER).await;
 
-        let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
+        let restored = cluster.restore(1, own_directory(), &[]).await.unwrap().cluster;
         restored.start().await;
         assert_eq!(listened(&restored, 1, source), 3);
     });
@@ -431,7 +432,7 @@ fn commits_after_the_base_of_a_listener_are_restored() {
         let commit = async |log: Log| log.commit_cursor(LISTENER, 0, "reader", 3, 0, "").await;
         cluster.on(1, commit).await.unwrap().unwrap();
 
-        let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
+        let restored = cluster.restore(1, own_directory(), &[]).await.unwrap().cluster;
         restored.start().await;
         assert_eq!(cursor_offset(&restored, 1, LISTENER).await, Some(3));
     });

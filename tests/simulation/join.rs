@@ -150,7 +150,8 @@ fn node_that_missed_joins_gets_leader_among_newcomers() {
         let all_vote = |machine| {
             let log = cluster.log(machine).expect("the node runs");
             let group = log.partition(CLUSTER_TOPIC, 0).ok();
-            group.and_then(|group| Probe::new(group).membership()).is_some_and(|(_, sets)| sets == [[1, 2, 3, 4, 5]])
+            let membership = group.and_then(|group| Probe::new(group).membership());
+            membership.is_some_and(|membership| membership.voters == [[1, 2, 3, 4, 5]])
         };
         wait(&sim, "the votes of nodes 4 and 5", || [1, 3, 4, 5].into_iter().all(all_vote)).await;
         cluster.kill(1);

@@ -319,7 +319,7 @@ fn restored_records_stay_until_the_cluster_is_resumed() {
         old.kill(1);
         sim.sleep(30 * SECOND).await;
 
-        let (cluster, _) = old.restore(9, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await.unwrap();
+        let cluster = old.restore(9, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await.unwrap().cluster;
         // The hold outlasts a restart.
         for _ in 0..2 {
             cluster.kill(9);
@@ -484,7 +484,7 @@ fn clock_of_a_restore_lets_no_unconfirmed_record_age() {
         append(&cluster, TOPIC, 0..3).await;
         cluster.back_up(VAULT).await.unwrap();
 
-        let (restored, _) = restore(&cluster).await;
+        let restored = restore(&cluster).await.cluster;
         sim.sleep(5 * SECOND).await;
         sim.set_clock_offset(VAULT, 0);
         restored.resume_cluster().await;

@@ -2,7 +2,7 @@
 //! the plans themselves.
 use corduroy_log::{
     CLUSTER_TOPIC, Consistency, Log, NewRecord, NewTopic, NodeId, Offset, PartitionId,
-    testing::{Probe, Sim, SimCluster, SimLink, rounds},
+    testing::{Probe, ReplicaMembership, Sim, SimCluster, SimLink, rounds},
     world,
 };
 use corduroy_proto::v1::{ClusterEvent, PartitionPlanned, cluster_event::Event};
@@ -75,20 +75,20 @@ impl Group {
 
     /// The sets of voters, as far as a node knows.
     fn voters(&self, node: NodeId) -> Vec<Vec<NodeId>> {
-        self.probe(node).and_then(|probe| probe.membership()).map(|(_, voters)| voters).unwrap_or_default()
+        self.probe(node).and_then(|probe| probe.membership()).map(|membership| membership.voters).unwrap_or_default()
     }
 
     /// Whether the last membership in the log of a node has two sets of voters, and is committed.
     fn is_between_two_sets(&self, node: NodeId) -> bool {
         let Some(probe) = self.probe(node) else { return false };
         let membership = probe.membership();
-        membership.is_some_and(|(entry, voters)| voters.len() == 2 && probe.status().committed >= Some(entry))
+        membership.is_some_and(|last| last.voters.len() == 2 && probe.status().committed >= Some(last.entry))
     }
 
     /// The last step of a move away from these voters. `None`: it has not begun.
     fn last_step(&self, from: &[NodeId]) -> Option<Step> {
         let memberships = self.cluster.nodes().into_iter().filter_map(|node| self.probe(node)?.membership());
-        let (entry, voters) = memberships.max()?;
+        let ReplicaMembership { entry, voters } = memberships.max_by_key(|membership| membership.entry)?;
         let map = self.cluster.leader(CLUSTER_TOPIC, 0).and_then(|node| self.cluster.log(node));
         match &voters[..] {
             [set] if set == from => (entry.index > 0).then_some(Step::Learner),

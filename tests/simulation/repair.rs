@@ -9,7 +9,7 @@ use corduroy_log::{
     Retention,
     backup::RestoreSource,
     offline::{DumpEnd, dump},
-    testing::{Corruption, Sim, SimCluster},
+    testing::{Corruption, ImageFile, RestoredCluster, Sim, SimCluster},
     wal::read_offline,
 };
 use std::{
@@ -47,12 +47,12 @@ fn flip(sim: &Sim, node: NodeId, offset: Offset, distance: i64) -> String {
 
 fn flip_near(sim: &Sim, node: NodeId, value: &[u8], distance: i64) -> String {
     let image = sim.copy_disk(node);
-    let find = |(path, bytes): (&Path, &[u8])| {
-        Some((path.to_owned(), bytes.windows(value.len()).position(|found| found == value)?))
+    let find = |file: ImageFile<'_>| {
+        Some((file.path.to_owned(), file.content.windows(value.len()).position(|found| found == value)?))
     };
     let (path, at) = image
         .files()
-        .filter(|(path, _)| path.starts_with("/data/wal"))
+        .filter(|file| file.path.starts_with("/data/wal"))
         .find_map(find)
         .expect("a segment has the record");
     let corruption = Corruption::FlipBit { offset: (at as u64).saturating_add_signed(distance), bit: 7 };
@@ -250,7 +250,7 @@ fn damage_in_another_topic_stops_neither_dump_nor_restore() {
         };
         assert_eq!(dumped("other"), [true]);
         assert_eq!(dumped(TOPIC), [vec![true; DAMAGED as usize], vec![false]].concat());
-        let (restored, _) = cluster.restore(1, own_directory(), &[TOPIC]).await.unwrap();
+        let restored = cluster.restore(1, own_directory(), &[TOPIC]).await.unwrap().cluster;
         restored.start().await;
         assert_eq!(bounds(&restored, 1, "other"), 0..1);
     });
@@ -267,7 +267,7 @@ fn restore_ends_a_log_before_its_damage_only_if_asked() {
         }
         let refused = cluster.restore(1, own_directory(), &[]).await.unwrap_err();
         assert!(refused.to_string().contains("--truncate-damaged"), "{refused}");
-        let (restored, summary) =
+        let RestoredCluster { cluster: restored, summary } =
             cluster.restore_with(2, own_directory(), |request| request.truncate_damaged = true).await.unwrap();
         assert!(summary.warnings[0].starts_with("clicks/0 ends at offset 9"), "{summary:?}");
         restored.start().await;
@@ -291,7 +291,7 @@ fn damaged_event_of_the_map_stops_neither_dump_nor_restore() {
 async fn check_dump_and_restore(cluster: &SimCluster, end: Offset) {
     let records = dump(&cluster.sim().durable_disk(1), Path::new("/data"), TOPIC, 0, DumpEnd::Written).unwrap();
     assert!(records.map(|found| found.unwrap().offset).eq(0..end));
-    let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
+    let restored = cluster.restore(1, own_directory(), &[]).await.unwrap().cluster;
     restored.start().await;
     assert_eq!(check_records(&restored, 1, TOPIC, end).await, 0);
 }
@@ -309,7 +309,7 @@ async fn relocate(cluster: &SimCluster) -> PathBuf {
     let has_record = |path: &Path, bytes: &[u8]| {
         path.extension().is_some_and(|kind| kind == "cold") && bytes.windows(5).any(|found| found == b"key-0")
     };
-    image.files().find(|(path, bytes)| has_record(path, bytes)).unwrap().0.to_owned()
+    image.files().find(|file| has_record(file.path, file.content)).unwrap().path.to_owned()
 }
 
 #[test]
@@ -368,7 +368,7 @@ fn lost_segment_stops_only_the_topics_that_need_it() {
             let all = cluster.restore_with(1, own_directory(), |request| request.dir = "/all".into()).await;
             let error = all.expect_err("the other topic needs the file").to_string();
             assert!(error.contains(lost.to_str().unwrap()), "{error}");
-            let (restored, _) = cluster.restore(1, own_directory(), &["other"]).await.unwrap();
+            let restored = cluster.restore(1, own_directory(), &["other"]).await.unwrap().cluster;
             restored.start().await;
             assert_eq!(check_records(&restored, 1, TOPIC, RECORDS).await, 0);
         });
@@ -405,7 +405,7 @@ fn restore_takes_a_damaged_or_lost_file_from_another_directory() {
             let alone = cluster.restore_with(1, own_directory(), |request| request.dir = "/alone".into()).await;
             assert!(alone.is_err(), "{case}");
 
-            let (restored, _) = cluster.restore(1, both_directories(&sim), &[]).await.expect(case);
+            let restored = cluster.restore(1, both_directories(&sim), &[]).await.expect(case).cluster;
             restored.start().await;
             assert_eq!(check_records(&restored, 1, TOPIC, RECORDS + 1).await, start, "{case}");
         });
@@ -415,10 +415,10 @@ fn restore_takes_a_damaged_or_lost_file_from_another_directory() {
 /// Copies the directory of node 2 to the machine of node 1.
 pub fn both_directories(sim: &Sim) -> RestoreSource {
     let disk = sim.restart(1).disk;
-    for (path, bytes) in sim.copy_disk(2).files() {
+    for ImageFile { path, content } in sim.copy_disk(2).files() {
         let copy = Path::new("/second").join(path.strip_prefix("/data").unwrap());
         disk.create_dir_all(copy.parent().unwrap()).unwrap();
-        disk.create_new(&copy).unwrap().write_all_at(0, &[bytes]).unwrap();
+        disk.create_new(&copy).unwrap().write_all_at(0, &[content]).unwrap();
     }
     RestoreSource::Nodes(vec!["/data".into(), "/second".into()])
 }
@@ -485,7 +485,7 @@ fn damage_around_deleted_records_stops_neither_dump_nor_restore() {
                 let committed = dump(&sim.durable_disk(1), Path::new("/data"), TOPIC, 0, DumpEnd::Committed).unwrap();
                 assert!(committed.map(Result::unwrap).any(|found| found.offset == start));
 
-                let (restored, _) = cluster.restore(1, own_directory(), &[]).await.unwrap();
+                let restored = cluster.restore(1, own_directory(), &[]).await.unwrap().cluster;
                 restored.start().await;
                 produce(&restored, RECORDS - 1).await;
                 assert_eq!(check_records(&restored, 1, TOPIC, RECORDS).await, start);
@@ -506,7 +506,7 @@ fn kept_record_with_a_damaged_header_is_never_skipped() {
             let (cluster, _) = stopped_with_deleted_records(&sim, RECORDS - 3).await;
             flip(&sim, 1, offset, HEADER - 40);
             let restored = cluster.restore_with(1, own_directory(), |request| request.truncate_damaged = true).await;
-            let warning = restored.unwrap().1.warnings.remove(0);
+            let warning = restored.unwrap().summary.warnings.remove(0);
             assert!(
                 warning.starts_with(&format!("clicks/0 ends at offset {offset},")) && warning.contains("frame header"),
                 "{warning}"

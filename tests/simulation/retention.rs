@@ -157,7 +157,7 @@ pub async fn check_records(cluster: &SimCluster, node: NodeId, topic: &'static s
 
 pub fn files(sim: &Sim, node: NodeId, extension: &str) -> Vec<PathBuf> {
     let image = sim.copy_disk(node);
-    let paths = image.files().map(|(path, _)| path.to_owned());
+    let paths = image.files().map(|file| file.path.to_owned());
     paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
@@ -351,7 +351,7 @@ fn key_index_forgets_deleted_records_also_after_a_restore() {
         assert_eq!(append_new(&cluster, "key-1").await, Ok(3));
         assert_eq!(append_new(&cluster, "new").await, Ok(4));
 
-        let (restored, _) = cluster.restore(1, crate::simulation::backup::own_directory(), &[]).await.unwrap();
+        let restored = cluster.restore(1, crate::simulation::backup::own_directory(), &[]).await.unwrap().cluster;
         restored.start().await;
         assert_eq!(bounds(&restored, 1, TOPIC), 2..5);
         assert!(matches!(append_new(&restored, "key-2").await, Err(LogError::KeyMismatch { .. })));
@@ -465,13 +465,13 @@ fn keys_of_deleted_records_leave_the_checkpoints_of_a_full_disk() {
         let checkpoints = || {
             let disk = sim.copy_disk(1);
             disk.files()
-                .filter(|(path, _)| path.starts_with("/data/checkpoints"))
-                .map(|(_, bytes)| bytes.len())
+                .filter(|file| file.path.starts_with("/data/checkpoints"))
+                .map(|file| file.content.len())
                 .sum::<usize>()
         };
         wait_until(&sim, "20,000 keys of 24 bytes are gone", || (1..120_000).contains(&checkpoints())).await;
         sim.set_disk_capacity(1, None);
-        let (restored, _) = cluster.restore(1, crate::simulation::backup::own_directory(), &[]).await.unwrap();
+        let restored = cluster.restore(1, crate::simulation::backup::own_directory(), &[]).await.unwrap().cluster;
         restored.start().await;
         assert_eq!(bounds(&restored, 1, TOPIC).end, 20_001);
     });
@@ -517,7 +517,7 @@ fn deleted_record_leaves_the_disk_after_its_retention_is_gone() {
 }
 
 fn has_secret(sim: &Sim) -> bool {
-    sim.copy_disk(1).files().any(|(_, bytes)| String::from_utf8_lossy(bytes).contains("secret"))
+    sim.copy_disk(1).files().any(|file| String::from_utf8_lossy(file.content).contains("secret"))
 }
 
 /// No trim can be committed before the follower has caught up.
@@ -853,7 +853,7 @@ fn replica_that_returns_keeps_its_vote_and_does_not_elect_itself() {
         sim.cut(first, second);
         for _ in 0..300 {
             let probe = probe(first).unwrap();
-            assert!(probe.vote() >= vote && probe.membership().is_none_or(|(_, voters)| voters == [[first]]));
+            assert!(probe.vote() >= vote && probe.membership().is_none_or(|membership| membership.voters == [[first]]));
             assert_eq!(probe.status().leader_term, None, "node {second} leads");
             sim.sleep(10 * MS).await;
         }

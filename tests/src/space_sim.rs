@@ -384,7 +384,7 @@ impl<'a> Run<'a> {
         working.await.map_err(failed)??;
         let source = RestoreSource::Backup(SimCluster::BACKUP_DIR.into());
         let restored =
-            self.services.start_restored(self.logs.restore(VAULT, source, &[]).await.map_err(failed)?.0).await;
+            self.services.start_restored(self.logs.restore(VAULT, source, &[]).await.map_err(failed)?.cluster).await;
         let read = restored.logs().on(VAULT, async |log| {
             let cursor = log.partition("orders", 0)?.cursor("biller", Consistency::Linearizable).await?;
             let invoices = log.partition("invoices", 0)?.offsets(Consistency::Linearizable).await?.end;
@@ -405,7 +405,7 @@ impl<'a> Run<'a> {
         self.logs.create_topic(topic).await.map_err(failed)?;
         let secret = |number: u32| format!("secret-{number:02}");
         let is_on_disk = |node, secret: &str| {
-            self.sim.copy_disk(node).files().any(|(_, bytes)| String::from_utf8_lossy(bytes).contains(secret))
+            self.sim.copy_disk(node).files().any(|file| String::from_utf8_lossy(file.content).contains(secret))
         };
         let mut written = Vec::new();
         for number in 0..RECORDS {

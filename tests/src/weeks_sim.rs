@@ -438,7 +438,7 @@ impl<'a> Run<'a> {
         let calls = self.bank.calls();
         let source = RestoreSource::Backup(SimCluster::BACKUP_DIR.into());
         let restored =
-            self.services.start_restored(self.logs.restore(VAULT, source, &[]).await.map_err(failed)?.0).await;
+            self.services.start_restored(self.logs.restore(VAULT, source, &[]).await.map_err(failed)?.cluster).await;
         self.sim.sleep(15 * SECOND).await;
         let is_held = send(&restored, Command::Pay(later)).await == Err(CommandError::Held);
         ensure(is_held && self.bank.calls() == calls, "a restored cluster does nothing until it is resumed")?;

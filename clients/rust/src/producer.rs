@@ -323,7 +323,7 @@ impl Producer {
     pub async fn send(&self, record: NewRecord) -> Result<Delivery, Error> {
         let size = encoded_size(&record);
         let partition = self.partition_for(&record, size).await?;
-        self.check_size(size).map_err(|why| self.refuse(partition, Error::RecordTooLarge(why)))?;
+        self.check_size(size, Error::RecordTooLarge).map_err(|error| self.refuse(partition, error))?;
         self.enqueue(partition, vec![record], size).await
     }
 
@@ -406,10 +406,10 @@ impl Producer {
         }
     }
 
-    fn check_size(&self, size: usize) -> Result<(), String> {
+    fn check_size(&self, size: usize, too_large: fn(String) -> Error) -> Result<(), Error> {
         let limit = self.inner.options.client.routes().batch_bytes.load(Ordering::Relaxed);
         match size as u64 > limit + REQUEST_SLACK {
-            true => Err(format!("the request has {size} bytes, and limits.batch of the cluster is {limit}")),
+            true => Err(too_large(format!("the request has {size} bytes, and limits.batch of the cluster is {limit}"))),
             false => Ok(()),
         }
     }
@@ -454,7 +454,7 @@ impl Producer {
     }
 
     async fn enqueue(&self, partition: u32, records: Vec<NewRecord>, size: usize) -> Result<Delivery, Error> {
-        self.check_size(size).map_err(|why| self.refuse(partition, Error::BatchTooLarge(why)))?;
+        self.check_size(size, Error::BatchTooLarge).map_err(|error| self.refuse(partition, error))?;
 
         let Inner { options, free_bytes, .. } = &*self.inner;
         let share = u32::try_from(size.min(options.in_flight_bytes)).unwrap_or(u32::MAX);

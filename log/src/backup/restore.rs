@@ -295,16 +295,22 @@ impl Replica {
     }
 
     /// Applies the next entry, and returns it as it must be written. `None`: the entry must wait, or none was read.
-    fn replay(&mut self, cut: &Cut) -> Result<Option<WalEntry>, String> {
+    fn replay(&mut self, cut: &Cut) -> Result<Option<WalEntry>, BackupError> {
         let Some(mut entry) = self.waiting.front().cloned() else { return Ok(None) };
+        let path = &self.source.path;
         let after_base = self.after_base.as_ref().filter(|state| state.next_index() == entry.id.index);
 
         match entry.kind {
             EntryKind::Blank => drop(self.applied.apply_empty(entry.id, entry.crc)),
-            EntryKind::Membership if !cut.allows_member(raft::last_member(&entry.payload)?) => return Ok(None),
-            EntryKind::Membership => drop(self.applied.change_membership(entry.id, entry.payload.clone())),
+            EntryKind::Membership => {
+                let last_member = raft::last_member(&entry.payload).map_err(damaged(path))?;
+                if !cut.allows_member(last_member) {
+                    return Ok(None);
+                }
+                self.applied.change_membership(entry.id, entry.payload.clone());
+            }
             EntryKind::Batch => {
-                let mut batch = Batch::from_verified(entry.payload, entry.crc).map_err(|error| error.to_string())?;
+                let mut batch = Batch::from_verified(entry.payload, entry.crc).map_err(damaged(path))?;
                 if !cut.allows(&batch) {
                     return Ok(None);
                 }
@@ -322,7 +328,7 @@ impl Replica {
         }
 
         if let Some(state) = after_base {
-            state.apply_stored(entry.clone()).map_err(|error| error.to_string())?;
+            state.apply_stored(entry.clone()).map_err(damaged(path))?;
         }
         self.waiting.pop_front();
         Ok(Some(entry))
@@ -546,7 +552,7 @@ impl Writer<'_> {
         let before = replica.applied.next_index();
         loop {
             let mut entries = Vec::new();
-            while let Some(entry) = replica.replay(&self.cut).map_err(damaged(&replica.source.path))? {
+            while let Some(entry) = replica.replay(&self.cut)? {
                 // Only committed records count for the cut: listeners may have read other records at the offsets of uncommitted ones.
                 if entry.id.index < replica.source.committed {
                     self.cut.advance(replica.log.id(), replica.applied.end());

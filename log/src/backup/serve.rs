@@ -6,7 +6,7 @@ use crate::{
     error::LogError,
     id::{NodeId, Offset, PartitionId},
     log::Log,
-    peer::MemberList as _,
+    peer::{MemberList as _, ReplicaRequestError},
 };
 use corduroy_proto::{
     Consistency, Timestamp,
@@ -38,8 +38,9 @@ impl Log {
         let mut reasons = Vec::new();
         for node in nodes {
             match self.read_replica_at(node, request).await {
-                Err(why) | Ok(ReadReplicaResponse { part: Some(Part::Retry(why)), .. }) => reasons.push(why),
+                Ok(ReadReplicaResponse { part: Some(Part::Retry(why)), .. }) => reasons.push(why),
                 Ok(response) => return response,
+                Err(error) => reasons.push(error.to_string()),
             }
         }
         answer(Part::Retry(if reasons.is_empty() { "the replica has moved".into() } else { reasons.join("; ") }))
@@ -52,19 +53,21 @@ impl Log {
         }
     }
 
-    async fn read_replica_at(&self, node: NodeId, request: ReadReplicaRequest) -> Result<ReadReplicaResponse, String> {
+    async fn read_replica_at(
+        &self,
+        node: NodeId,
+        request: ReadReplicaRequest,
+    ) -> Result<ReadReplicaResponse, ReplicaRequestError> {
         let id = PartitionId(request.partition);
         if node == self.node() {
-            let partition = self.controller().hosted.partition(id);
-            let partition = partition.ok_or_else(|| format!("it is not open on node {node}"))?;
+            let partition = self.controller().hosted.partition(id).ok_or(ReplicaRequestError::NotOpen(node))?;
             return Ok(partition.read_replica(request.part).await);
         }
 
-        let link = self.peers().bulk(node).ok_or_else(|| format!("node {node} is not connected"))?;
-        match link.request(id, peer_request::Body::ReadReplica(request), self.timing().read_timeout).await {
-            Ok(peer_response::Body::ReadReplica(response)) => Ok(response),
-            Ok(_) => Err(format!("node {node} sent an unexpected answer")),
-            Err(error) => Err(error.to_string()),
+        let link = self.peers().bulk(node).ok_or(ReplicaRequestError::NoLink(node))?;
+        match link.request(id, peer_request::Body::ReadReplica(request), self.timing().read_timeout).await? {
+            peer_response::Body::ReadReplica(response) => Ok(response),
+            _ => Err(ReplicaRequestError::UnexpectedAnswer(node)),
         }
     }
 

@@ -9,16 +9,20 @@ use super::{
     unpack::UnpackedArchive,
 };
 use crate::{
-    cluster::MapReplay,
+    cluster::{MapReplay, MapReplayError},
     id::{ClusterId, LogId, NodeId, PartitionId},
     offline::{LaterBase, Overlap, READ_BYTES, StoppedNode},
-    partition::{FoldOptions, checkpoint::BaseImage},
+    partition::{
+        FoldOptions,
+        checkpoint::{BaseImage, UnreadableCheckpoint},
+    },
     raft::log_id_to_wire,
     wal::{LogHash, OfflinePartition, WalEntry, frame::HEADER_LEN, lock_offline},
     world::{Disk, DiskLock},
 };
 use corduroy_proto::{Timestamp, v1 as pb};
 use std::{
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -218,7 +222,7 @@ impl StoppedNode {
     }
 
     /// `all`: the nodes whose archives may have blocks that are damaged here.
-    fn base_image(&self, id: PartitionId, all: &[Arc<Self>]) -> Result<Option<BaseImage>, String> {
+    fn base_image(&self, id: PartitionId, all: &[Arc<Self>]) -> Result<Option<BaseImage>, UnreadableCheckpoint> {
         let Some(purged) = self.purged(id) else { return Ok(None) };
         let image = self.checkpoints.image(id, purged.index);
         image.or_else(|error| self.repaired_image(id, purged, all).ok_or(error)).map(Some)
@@ -279,7 +283,7 @@ struct ReplicaReader {
 
 impl ReplicaReader {
     fn into_read(mut self) -> Box<ReadPart<'static>> {
-        Box::new(move || self.read().map_err(damaged(&self.node.dir)))
+        Box::new(move || self.read())
     }
 
     /// Finds what is left of a log whose base is damaged. A service keeps its state, because that is worth more than its
@@ -318,22 +322,22 @@ impl ReplicaReader {
         Some(Salvaged::Records { read: Box::new(read), cursors })
     }
 
-    fn read(&mut self) -> Result<Option<LogPart>, String> {
+    fn read(&mut self) -> Result<Option<LogPart>, BackupError> {
         if self.next.is_none() {
-            self.base = self.choose_base()?;
+            self.base = self.choose_base().map_err(damaged(&self.node.dir))?;
         }
         let next = *self.next.get_or_insert(self.base.as_ref().map_or(0, |base| base.index() + 1));
 
         self.base.take_if(|base| self.base_offset >= base.len());
         if let Some(base) = &self.base {
-            let chunk = base.chunk(self.base_offset).map_err(|error| error.to_string())?;
+            let chunk = base.chunk(self.base_offset).map_err(damaged(&self.node.dir))?;
             self.base_offset += chunk.data.len() as u64;
             return Ok(Some(LogPart::Base(chunk)));
         }
 
-        let mut entries = self.entries(next)?;
+        let mut entries = self.entries(next).map_err(damaged(&self.node.dir))?;
         if let Some(overlap) = &mut self.overlap {
-            entries.iter_mut().try_for_each(|entry| overlap.rewrite(entry)).map_err(|error| error.to_string())?;
+            entries.iter_mut().try_for_each(|entry| overlap.rewrite(entry)).map_err(damaged(&self.node.dir))?;
         }
 
         let Some(last) = entries.last() else { return Ok(None) };
@@ -342,7 +346,7 @@ impl ReplicaReader {
     }
 
     /// The base of the log, or another one if that avoids damage.
-    fn choose_base(&mut self) -> Result<Option<BaseImage>, String> {
+    fn choose_base(&mut self) -> Result<Option<BaseImage>, UnreadableCheckpoint> {
         let OfflinePartition { id, purged, .. } = self.replica;
         let node = self.node.clone();
         let own = node.base_image(id, &self.all);
@@ -399,7 +403,7 @@ impl ReplicaReader {
     }
 
     /// Reads some entries. Fails if no node has the first one intact.
-    fn entries(&self, first: u64) -> Result<Vec<WalEntry>, String> {
+    fn entries(&self, first: u64) -> io::Result<Vec<WalEntry>> {
         if self.replica.last.is_none_or(|last| last.index < first) {
             return Ok(Vec::new());
         }
@@ -411,7 +415,7 @@ impl ReplicaReader {
         let id = self.replica.id;
         wal.entries(id, first..end, READ_BYTES).or_else(|error| {
             let copy = self.find_intact_copy(first, wal.log_id(id, first));
-            copy.map(|entry| vec![entry]).ok_or(error.to_string())
+            copy.map(|entry| vec![entry]).ok_or(error)
         })
     }
 
@@ -432,7 +436,7 @@ impl ReplicaReader {
 pub(super) fn read_map(read: &mut ReadPart<'_>, path: &Path) -> Result<MapReplay, BackupError> {
     let mut chain = LogChain::default();
     let mut replay = MapReplay::default();
-    let unknown = |why: String| {
+    let unknown = |why: MapReplayError| {
         BackupError::Refused(format!("cannot read the cluster map in {}: {why}. Use a newer build", path.display()))
     };
 

@@ -71,36 +71,50 @@ struct Predecessor {
 /// The remedy if the old directories cannot be started.
 const IF_LOST: &str = "If the data is permanently lost, see `corduroy restore --help`";
 
-/// Decides whether a node may join. Returns the node that it replaces. The error says what to do.
-fn decide(facts: Facts) -> Result<Option<NodeId>, String> {
+/// Why a node may not join. The text says what to do.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum AdmissionError {
+    #[error("{address} is node {node}, which is running: give this node another address")]
+    AddressOfMember { address: String, node: NodeId },
+    #[error("another new node answers at {address}: give each node an address of its own")]
+    AddressOfOtherNewcomer { address: String },
+    #[error("nobody answers at {address}, where other nodes should reach this one ({why})")]
+    Unreachable { address: String, why: String },
+    #[error("the cluster has {members} nodes, and {MAX_MEMBERS} are the maximum: remove one first")]
+    ClusterFull { members: usize },
+    /// Without the predecessor `node`, the partition `first` and a number of `others` have no leader.
+    #[error(
+        "without node {node} nobody leads {first}{}. \
+         Its old folder may hold the only copy of acknowledged records: keep it, and start it. {IF_LOST}",
+        and_more(*others)
+    )]
+    PredecessorNeeded { node: NodeId, first: String, others: usize },
+}
+
+/// The end of a list of which only the first item is named.
+fn and_more(others: usize) -> String {
+    if others == 0 { String::new() } else { format!(" and {others} more") }
+}
+
+/// Decides whether a node may join. Returns the node that it replaces.
+fn decide(facts: Facts) -> Result<Option<NodeId>, AdmissionError> {
     let Facts { address, owner, predecessor, members } = facts;
-    let is_running = |node| format!("{address} is node {node}, which is running: give this node another address");
     match owner {
         AddressOwner::Newcomer => {}
-        AddressOwner::Member(node) => return Err(is_running(node)),
-        AddressOwner::Other => {
-            return Err(format!("another new node answers at {address}: give each node an address of its own"));
-        }
-        AddressOwner::Nobody(why) => {
-            return Err(format!("nobody answers at {address}, where other nodes should reach this one ({why})"));
-        }
+        AddressOwner::Member(node) => return Err(AdmissionError::AddressOfMember { address, node }),
+        AddressOwner::Other => return Err(AdmissionError::AddressOfOtherNewcomer { address }),
+        AddressOwner::Nobody(why) => return Err(AdmissionError::Unreachable { address, why }),
     }
 
     let Some(Predecessor { node, is_connected, leaderless }) = predecessor else {
-        let is_full = members >= MAX_MEMBERS;
-        let text = || format!("the cluster has {members} nodes, and {MAX_MEMBERS} are the maximum: remove one first");
-        return if is_full { Err(text()) } else { Ok(None) };
+        return if members >= MAX_MEMBERS { Err(AdmissionError::ClusterFull { members }) } else { Ok(None) };
     };
     if is_connected {
-        return Err(is_running(node));
+        return Err(AdmissionError::AddressOfMember { address, node });
     }
 
     let Some((first, others)) = leaderless.split_first() else { return Ok(Some(node)) };
-    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-    Err(format!(
-        "without node {node} nobody leads {first}{more}. \
-         Its old folder may hold the only copy of acknowledged records: keep it, and start it. {IF_LOST}"
-    ))
+    Err(AdmissionError::PredecessorNeeded { node, first: first.clone(), others: others.len() })
 }
 
 /// The advice for the operator if the cluster has no majority because these members do not answer.
@@ -133,7 +147,7 @@ impl Controller {
             let checked = self.map.get().check_protocol(newcomer.protocol);
             checked.map_err(|error| refused(Refusal::OutdatedBuild, error.to_string()))?;
             let replaces = decide(self.facts(&newcomer).await);
-            let replaces = replaces.map_err(|why| refused(Refusal::NotAdmitted, why))?;
+            let replaces = replaces.map_err(|error| refused(Refusal::NotAdmitted, error.to_string()))?;
             self.add(newcomer.clone(), replaces).await.map_err(undecided)?;
         }
 
@@ -332,7 +346,7 @@ mod tests {
                 "the cluster has 64 nodes, and 64 are the maximum: remove one first".to_owned(),
             ),
         ] {
-            assert_eq!(decide(facts), Err(expected));
+            assert_eq!(decide(facts).unwrap_err().to_string(), expected);
         }
     }
 

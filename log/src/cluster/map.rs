@@ -6,7 +6,7 @@
 use super::{REPLICATION, runs_service};
 use crate::{
     access::AccessGrants,
-    batch::Batch,
+    batch::{Batch, BatchError},
     decoding::{ContentError, decode_exact},
     deployment::Deployment,
     halt::Halt,
@@ -36,7 +36,7 @@ mod state;
 mod versions;
 
 pub(crate) use plan::{PartitionPlan, TopicPlan};
-pub(crate) use replay::MapReplay;
+pub(crate) use replay::{MapReplay, MapReplayError};
 
 /// Why the partitions of a node are being moved away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -447,17 +447,28 @@ impl Machine for MapUpdater {
     }
 }
 
-/// The events in a batch of `_cluster/0`. The error names an event that this build does not know.
-pub(crate) fn cluster_events(base: Offset, batch: &Batch) -> Result<Vec<(Offset, Event)>, String> {
-    let records = batch.decode(base).map_err(|error| format!("batch at offset {base}: {error}"))?;
+/// Why this build cannot read the events in a batch of `_cluster/0`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EventError {
+    #[error("batch at offset {0}: {1}")]
+    Batch(Offset, BatchError),
+    #[error("empty cluster event at offset {0}")]
+    Empty(Offset),
+    #[error("cluster event at offset {0}: {1}")]
+    Content(Offset, ContentError),
+}
+
+/// The events in a batch of `_cluster/0`.
+pub(crate) fn cluster_events(base: Offset, batch: &Batch) -> Result<Vec<(Offset, Event)>, EventError> {
+    let records = batch.decode(base).map_err(|error| EventError::Batch(base, error))?;
 
     let mut events = Vec::with_capacity(records.len());
     for record in records {
         let offset = record.offset;
         match decode_exact::<ClusterEvent>(&record.value[..]).map(|decoded| decoded.event) {
             Ok(Some(event)) => events.push((offset, event)),
-            Ok(None) => return Err(format!("empty cluster event at offset {offset}")),
-            Err(error) => return Err(format!("cluster event at offset {offset}: {error}")),
+            Ok(None) => return Err(EventError::Empty(offset)),
+            Err(error) => return Err(EventError::Content(offset, error)),
         }
     }
     Ok(events)

@@ -54,7 +54,7 @@ pub(crate) use controller::{Controller, DamagedPartition, DataDir, RUNNING};
 pub(crate) use hosted::HostedPartitions;
 #[cfg(feature = "testing")]
 pub(crate) use map::cluster_events;
-pub(crate) use map::{ClusterMap, Departure, Map, MapReplay, PartitionPlan, TopicPlan};
+pub(crate) use map::{ClusterMap, Departure, Map, MapReplay, MapReplayError, PartitionPlan, TopicPlan};
 pub(crate) use members::Members;
 pub(crate) use mover::Mover;
 pub(crate) use placement::{Candidates, REPLICATION, candidates, check_topic, place, runs_service};

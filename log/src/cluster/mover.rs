@@ -8,6 +8,7 @@ use super::{
     voters::{Absences, next_voters},
 };
 use crate::{
+    error::LogError,
     id::{NodeId, Offset, PartitionId},
     partition::Partition,
     vitals::GroupMembership,
@@ -275,7 +276,7 @@ impl Mover {
             }
             Step::Report(version) => {
                 tracing::info!(partition = %partition.name(), voters = ?membership.voters, "the replicas are in place");
-                report(&self.controller, &partition, &membership, version).await
+                report(&self.controller, &partition, &membership, version).await.map_err(|error| error.to_string())
             }
             Step::Done | Step::Copy | Step::Wait(_) => return false,
         };
@@ -287,22 +288,31 @@ impl Mover {
     }
 }
 
+/// Why the end of a move was not reported to the cluster map.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum ReportError {
+    #[error("the members have changed meanwhile")]
+    MembersChanged,
+    #[error(transparent)]
+    Log(#[from] LogError),
+}
+
 /// Tells the cluster map that a partition has reached its target with these members.
 async fn report(
     controller: &Controller,
     partition: &Partition,
     reached: &GroupMembership,
     version: Offset,
-) -> Result<(), String> {
+) -> Result<(), ReportError> {
     // Another node may have become leader and changed the members. A linearizable read waits until this node has those entries.
-    partition.offsets(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
+    partition.offsets(Consistency::Linearizable).await?;
     if partition.membership() != *reached {
-        return Err("the members have changed meanwhile".into());
+        return Err(ReportError::MembersChanged);
     }
 
     let id = partition.id();
     let placed = PartitionPlaced { topic_id: id.topic(), partition: id.partition(), version };
-    controller.propose(Event::PartitionPlaced(placed)).await.map_err(|error| error.to_string())
+    Ok(controller.propose(Event::PartitionPlaced(placed)).await?)
 }
 
 /// The state of a move, for operators. `None`: all planned voters vote already, and the map expects no report.

@@ -3,7 +3,7 @@
 use super::MESSAGE_BYTES;
 use crate::{
     cluster::HostedPartitions,
-    error::LogError,
+    error::{LogError, ServeError},
     id::PartitionId,
     partition::{Partition, PlacedBatch},
     peer::PeerDirectory,
@@ -71,7 +71,7 @@ impl FeedServer {
         let from = self.source(open).and_then(|partition| {
             let mut feeds = self.feeds();
             if feeds.len() >= MAX_FEEDS || feeds.contains_key(&open.feed) {
-                return Err(format!("busy: {} feeds are open on this connection", feeds.len()));
+                return Err(ServeError::TooManyFeeds(feeds.len()));
             }
             feeds.insert(open.feed, credits);
             Ok(partition)
@@ -91,7 +91,7 @@ impl FeedServer {
                     feeds.lock().expect("bookkeeping does not panic").remove(&feed);
                     end
                 }
-                Err(why) => Some(FeedEnd { feed, why, start: None }),
+                Err(error) => Some(FeedEnd { feed, why: error.to_string(), start: None }),
             };
             if let Some(end) = end {
                 wire.send(Body::FeedEnd(end)).await;
@@ -100,12 +100,12 @@ impl FeedServer {
     }
 
     /// The local replica, if it reaches up to the requested offset.
-    fn source(&self, open: &FeedOpen) -> Result<Partition, String> {
+    fn source(&self, open: &FeedOpen) -> Result<Partition, ServeError> {
         let id = PartitionId(open.partition);
-        let partition = self.hosted.partition(id).ok_or_else(|| format!("partition {id} is not running here"))?;
+        let partition = self.hosted.partition(id).ok_or(ServeError::PartitionNotRunning(id))?;
         let end = partition.applied_offset();
         if open.offset > end {
-            return Err(format!("{} ends at offset {end} here", partition.name()));
+            return Err(ServeError::OffsetOutOfRange { partition: partition.name(), end });
         }
         Ok(partition)
     }

@@ -178,9 +178,7 @@ impl Log {
 
             let mut replicas = Vec::new();
             for host in plan.hosts.iter().copied().filter(|host| *host != node) {
-                let unknown = |why| format!("cannot ask node {host} about {topic}/{}: {why}", id.partition());
-                let state =
-                    self.ask_without_node(host, id, node).await.map_err(|why| LogError::Unavailable(unknown(why)))?;
+                let state = self.ask_without_node(host, &topic, id, node).await?;
                 replicas.push((host, state));
             }
             lost.extend(lost_in_move((id, &topic, &plan), &replicas));
@@ -189,16 +187,25 @@ impl Log {
     }
 
     /// Asks the replica on `host` for its last entry, and whether its voters have a majority without `node`.
-    async fn ask_without_node(&self, host: NodeId, id: PartitionId, node: NodeId) -> Result<WithoutNode, String> {
+    async fn ask_without_node(
+        &self,
+        host: NodeId,
+        topic: &str,
+        id: PartitionId,
+        node: NodeId,
+    ) -> Result<WithoutNode, LogError> {
+        let number = id.partition();
+        let failed = |why: &str| LogError::Unavailable(format!("cannot ask node {host} about {topic}/{number}: {why}"));
+
         if host == self.node() {
-            return Ok(self.inner.hosted.partition(id).ok_or("it is being opened")?.without_node(node));
+            return Ok(self.inner.hosted.partition(id).ok_or_else(|| failed("it is being opened"))?.without_node(node));
         }
 
-        let link = self.peers().link(host).ok_or("it is not connected")?;
+        let link = self.peers().link(host).ok_or_else(|| failed("it is not connected"))?;
         let answer = link.request(id, peer_request::Body::WithoutNode(node), self.timing().read_timeout).await;
-        match answer.map_err(|error| error.to_string())? {
+        match answer.map_err(|error| failed(&error.to_string()))? {
             peer_response::Body::WithoutNode(state) => Ok(state),
-            _ => Err("unexpected response".into()),
+            _ => Err(failed("unexpected response")),
         }
     }
 

@@ -48,7 +48,7 @@ impl Log {
             config.joined =
                 saved_member(&*env.disk, &config.dir, config.cluster)?.filter(|node| node.id == config.node);
         }
-        let raft_config = raft::config(config.cluster.to_string(), &config.timing).map_err(OpenError::Config)?;
+        let raft_config = raft::config(config.cluster.to_string(), &config.timing)?;
 
         let incoming = listen_for_peers(&config, &env).await?;
         let storage = Storage::open(&config, &env, &halter, views).await?;

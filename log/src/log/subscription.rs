@@ -12,6 +12,7 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     log::{Log, PartitionLocation},
     partition::{PlacedBatch, bounds_request},
+    peer::{PeerError, ReplicaRequestError},
     world,
 };
 use corduroy_proto::{
@@ -374,7 +375,7 @@ impl Log {
         for node in replicas {
             match self.offsets_on(node, id, since, consistency).await {
                 Ok(offsets) => return Ok(offsets),
-                Err(why) => reason = why,
+                Err(error) => reason = error.to_string(),
             }
         }
         Err(LogError::Unavailable(format!("{topic}/{partition}: {reason}")))
@@ -387,18 +388,18 @@ impl Log {
         id: PartitionId,
         since: Option<Timestamp>,
         consistency: Consistency,
-    ) -> Result<Range<Offset>, String> {
-        let link = self.peers().link(node).ok_or_else(|| format!("node {node} is not connected"))?;
-        let answer = link.request(id, bounds_request(consistency, since), self.timing().read_timeout).await;
+    ) -> Result<Range<Offset>, ReplicaRequestError> {
+        let link = self.peers().link(node).ok_or(ReplicaRequestError::NoLink(node))?;
+        let answer = link.request(id, bounds_request(consistency, since), self.timing().read_timeout).await?;
 
-        let outcome = match answer.map_err(|error| error.to_string())? {
+        let outcome = match answer {
             peer_response::Body::Bounds(answer) => answer.outcome,
             _ => None,
         };
         match outcome {
             Some(bounds_response::Outcome::Bounds(bounds)) => Ok(bounds.start..bounds.end),
-            Some(bounds_response::Outcome::Failed(why)) => Err(why),
-            None => Err(format!("unexpected response from node {node}")),
+            Some(bounds_response::Outcome::Failed(why)) => Err(ReplicaRequestError::Refused(why)),
+            None => Err(PeerError::Unexpected(node).into()),
         }
     }
 }

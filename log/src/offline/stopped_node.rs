@@ -16,7 +16,7 @@ use crate::{
     id::{Offset, PartitionId},
     partition::{
         AppliedState, FoldOptions, Owner,
-        checkpoint::{CheckpointSummary, OfflineCheckpoints},
+        checkpoint::{CheckpointSummary, OfflineCheckpoints, UnreadableCheckpoint},
         fold::TrimPoint,
     },
     raft::log_id_to_wire,
@@ -48,11 +48,6 @@ pub(crate) struct StoredCheckpoint {
     pub state: pb::PartitionSnapshot,
 }
 
-/// Why the checkpoint after which a log begins cannot be read.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct UnreadableBase(String);
-
 impl StoppedNode {
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
         let wal = open_offline(disk, dir)?;
@@ -66,9 +61,9 @@ impl StoppedNode {
     }
 
     /// The checkpoint after which a log begins. `None` unless the log was purged.
-    pub(crate) fn base(&self, id: PartitionId) -> Result<Option<pb::PartitionSnapshot>, UnreadableBase> {
+    pub(crate) fn base(&self, id: PartitionId) -> Result<Option<pb::PartitionSnapshot>, UnreadableCheckpoint> {
         let purged = self.partition(id).and_then(|found| found.purged);
-        purged.map(|purged| self.checkpoints.read(id, purged.index)).transpose().map_err(UnreadableBase)
+        purged.map(|purged| self.checkpoints.read(id, purged.index)).transpose()
     }
 
     /// The intact checkpoints whose last entry is in this log, newest first.

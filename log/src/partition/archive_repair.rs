@@ -10,7 +10,11 @@ use super::{
     fold::LogPosition,
     read::READ_CHUNK,
 };
-use crate::{error::LogError, id::NodeId, world};
+use crate::{
+    error::{LogError, ServeError},
+    id::NodeId,
+    world,
+};
 use bytes::Bytes;
 use corduroy_proto::v1::{self as pb, peer_request, peer_response};
 use std::{io, time::Duration};
@@ -60,14 +64,14 @@ impl Partition {
     }
 
     /// Computes a block of the archive of another replica, from this one's log or archive.
-    pub(crate) async fn read_archive_block(&self, request: pb::ArchiveBlockRequest) -> Result<Bytes, String> {
+    pub(crate) async fn read_archive_block(&self, request: pb::ArchiveBlockRequest) -> Result<Bytes, ServeError> {
         let core = self.core.clone();
         let first = core.applied.seek_index(request.from).filter(|_| request.to <= core.applied.next_index());
-        let at = first.ok_or("this replica lacks these entries")?;
+        let at = first.ok_or(ServeError::MissingEntries)?;
 
         let task = world::spawn_blocking(move || core.compute_block(at, request));
-        let block = task.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        if block.len() > MAX_BLOCK { Err("these entries are more than a block".into()) } else { Ok(block.into()) }
+        let block = task.await.map_err(io::Error::other)??;
+        if block.len() > MAX_BLOCK { Err(ServeError::BlockTooLarge) } else { Ok(block.into()) }
     }
 }
 

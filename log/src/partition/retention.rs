@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     batch::CursorChange,
-    error::LogError,
+    error::{LogError, ServeError},
     id::{Offset, PartitionId},
     topic::may_delete,
     wal::is_out_of_space,
@@ -280,14 +280,17 @@ impl Partition {
     ///
     /// # Errors
     /// The service does not run on this node, or this replica may be behind.
-    pub(crate) async fn listener_offset(&self, request: &pb::SourceOffsetRequest) -> Result<Option<Offset>, String> {
-        if !self.core.applied.listens_to(&request.topic).ok_or("this node does not run the service")? {
+    pub(crate) async fn listener_offset(
+        &self,
+        request: &pb::SourceOffsetRequest,
+    ) -> Result<Option<Offset>, ServeError> {
+        if !self.core.applied.listens_to(&request.topic).ok_or(ServeError::ServiceNotRunning)? {
             return Ok(None);
         }
 
         let offset = || Some(self.source_offset(PartitionId(request.source))).filter(|read| *read >= request.start);
         if offset().is_none() {
-            self.core.await_consistency(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
+            self.core.await_consistency(Consistency::Linearizable).await?;
         }
         Ok(offset())
     }

@@ -1,22 +1,23 @@
 //! Receives a Raft snapshot. The leader sends one if it has purged entries that this replica lacks. The snapshot is the leader's *base*:
 //! the checkpoint after which its log begins.
 use super::{Partition, checkpoint::snapshot_bytes};
-use crate::{raft, wal::Space};
+use crate::{error::ServeError, raft, wal::Space};
 use corduroy_proto::v1 as pb;
+use std::io;
 
 impl Partition {
     /// Handles a chunk of a snapshot. After the last one, the snapshot is verified, written to disk and installed.
     ///
     /// # Errors
-    /// The reason as text. Nothing has changed, and the leader begins again.
-    pub(crate) async fn receive_snapshot(&self, chunk: pb::SnapshotChunk) -> Result<pb::SnapshotAck, String> {
+    /// Nothing has changed, and the leader begins again.
+    pub(crate) async fn receive_snapshot(&self, chunk: pb::SnapshotChunk) -> Result<pb::SnapshotAck, ServeError> {
         let core = &self.core;
         let _receiving = core.receiving.lock().await;
 
         let leader = raft::vote_from_wire(chunk.vote.as_ref());
-        let last = chunk.last.as_ref().map(raft::log_id_from_wire).ok_or("the snapshot has no last entry")?;
+        let last = chunk.last.as_ref().map(raft::log_id_from_wire).ok_or(ServeError::SnapshotWithoutEntry)?;
         if !leader.committed || last.term > leader.term {
-            return Err(format!("a snapshot up to entry {last} cannot come from a node with the vote {leader:?}"));
+            return Err(ServeError::SnapshotVote { last, vote: leader });
         }
 
         let done = |vote| Ok(pb::SnapshotAck { vote: Some(raft::vote_to_wire(vote)) });
@@ -26,7 +27,7 @@ impl Partition {
         }
         if last.index < core.applied.next_index() {
             // The ack tells the leader that the entries are on this disk.
-            core.log.wal().flushed().await.map_err(|error| error.to_string())?;
+            core.log.wal().flushed().await?;
             return done(leader);
         }
 
@@ -34,18 +35,18 @@ impl Partition {
         let disk = core.host.vitals.disk_space();
         let rest = snapshot_bytes(&chunk).saturating_sub(chunk.offset);
         if disk.space == Space::Full && rest > disk.free {
-            return Err("this node's disk is full".into());
+            return Err(ServeError::DiskFull);
         }
 
         let checkpoints = core.host.checkpoints.checkpoints();
-        let received = checkpoints.receive(core.id, &core.applied, chunk).await.map_err(|error| error.to_string())?;
+        let received = checkpoints.receive(core.id, &core.applied, chunk).await?;
         let Some(received) = received else { return Ok(pb::SnapshotAck { vote: None }) };
 
         tracing::info!(partition = %self.name(), %last, "installing a snapshot: the leader has purged entries that are missing here");
-        let snapshot = raft::to_snapshot(received).map_err(|error| error.to_string())?;
+        let snapshot = raft::to_snapshot(received)?;
         let answer = core.raft.install_full_snapshot(raft::to_vote(leader), snapshot).await;
         // After an error the group stops, but its state machine may still install the snapshot. So the files must stay.
-        let vote = raft::from_vote(&answer.map_err(|fatal| fatal.to_string())?.vote);
+        let vote = raft::from_vote(&answer.map_err(io::Error::other)?.vote);
         checkpoints.end_transfer(core.id);
 
         if vote == leader {

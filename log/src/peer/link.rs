@@ -60,6 +60,22 @@ pub(crate) enum PeerError {
     Unavailable(NodeId, String),
 }
 
+/// Why a replica, on this node or on another one, gave no answer to a request.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplicaRequestError {
+    #[error("it is not open on node {0}")]
+    NotOpen(NodeId),
+    #[error("node {0} is not connected")]
+    NoLink(NodeId),
+    #[error("node {0} sent an unexpected answer")]
+    UnexpectedAnswer(NodeId),
+    /// The other node has sent this text instead of an answer.
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+}
+
 /// What all links need.
 #[derive(Clone)]
 pub(super) struct LinkContext {

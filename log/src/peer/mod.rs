@@ -38,7 +38,7 @@ mod tests;
 
 pub(crate) use handshake::{PROTOCOL, PROTOCOL_MAX, PeerDirectory, refused};
 pub(crate) use joining::{JoinFailure, answer_checks, ask_to_join, identify};
-pub(crate) use link::{PeerError, connect};
+pub(crate) use link::{PeerError, ReplicaRequestError, connect};
 pub(crate) use outbox::{Outbox, append_size};
 pub(crate) use peers::Peers;
 pub(crate) use quiet::{decode_groups, encode_groups};

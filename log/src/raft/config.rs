@@ -1,11 +1,11 @@
 //! openraft's settings.
 use super::RaftConfig;
-use crate::{limits::APPEND_ENTRIES, timing::Timing};
+use crate::{error::OpenError, limits::APPEND_ENTRIES, timing::Timing};
 use openraft::SnapshotPolicy;
 use std::{sync::Arc, time::Duration};
 
 /// The settings for the Raft groups of all partitions.
-pub(crate) fn config(cluster: String, timing: &Timing) -> Result<Arc<RaftConfig>, String> {
+pub(crate) fn config(cluster: String, timing: &Timing) -> Result<Arc<RaftConfig>, OpenError> {
     let millis = |duration: Duration| duration.as_millis() as u64;
     let config = RaftConfig {
         cluster_name: cluster,
@@ -31,5 +31,5 @@ pub(crate) fn config(cluster: String, timing: &Timing) -> Result<Arc<RaftConfig>
         ..RaftConfig::default()
     };
 
-    config.validate().map(Arc::new).map_err(|error| format!("timing: {error}"))
+    config.validate().map(Arc::new).map_err(|error| OpenError::Config(format!("timing: {error}")))
 }

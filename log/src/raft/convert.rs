@@ -208,10 +208,14 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Result<Membership<NodeId, Empty
     Ok(Membership::new_with_defaults(configs, nodes.into_keys()))
 }
 
+/// Why an encoded membership does not decode.
+#[derive(Debug, thiserror::Error)]
+#[error("invalid membership: {0}")]
+pub(crate) struct InvalidMembership(ContentError);
+
 /// The highest id in an encoded membership; 0 if it is empty.
-pub(crate) fn last_member(membership: &[u8]) -> Result<NodeId, String> {
-    let membership =
-        decode_exact::<pb::Membership>(membership).map_err(|error| format!("invalid membership: {error}"))?;
+pub(crate) fn last_member(membership: &[u8]) -> Result<NodeId, InvalidMembership> {
+    let membership = decode_exact::<pb::Membership>(membership).map_err(InvalidMembership)?;
     Ok(membership.nodes.into_iter().max().unwrap_or_default())
 }
 

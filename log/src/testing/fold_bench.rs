@@ -16,6 +16,15 @@ pub struct FoldBench {
     next: AtomicU64,
 }
 
+/// One commit of a batch from [`FoldBench::cursor_commits`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CursorCommit {
+    /// Name of the cursor.
+    pub name: String,
+    /// The next offset to read.
+    pub offset: Offset,
+}
+
 impl FoldBench {
     /// An empty partition, with or without a key index.
     pub fn new(key_index: bool) -> Self {
@@ -43,9 +52,9 @@ impl FoldBench {
         batch.seal(&Limits::default()).expect("within the limits")
     }
 
-    /// A batch that commits cursors, given as name and offset.
-    pub fn cursor_commits(commits: &[(String, Offset)]) -> Batch {
-        let commit = |(name, offset): &(String, Offset)| CursorChange::Commit {
+    /// A batch that commits cursors.
+    pub fn cursor_commits(commits: &[CursorCommit]) -> Batch {
+        let commit = |CursorCommit { name, offset }: &CursorCommit| CursorChange::Commit {
             stamp: None,
             name: name.clone(),
             offset: *offset,

@@ -34,6 +34,15 @@ pub struct ReplicaStatus {
     pub stopped: bool,
 }
 
+/// The last membership in the log of a replica, from [`Probe::membership`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaMembership {
+    /// The entry that holds the membership.
+    pub entry: LogId,
+    /// The sets of voters. There are two while the members change.
+    pub voters: Vec<Vec<NodeId>>,
+}
+
 impl Probe {
     /// A probe of a hosted partition.
     pub fn new(partition: Partition) -> Self {
@@ -62,12 +71,11 @@ impl Probe {
         }
     }
 
-    /// The last membership in the log, committed or not: its entry, and its sets of voters. There are two while the
-    /// members change. `None`: the group has no members yet.
-    pub fn membership(&self) -> Option<(LogId, Vec<Vec<NodeId>>)> {
+    /// The last membership in the log, committed or not. `None`: the group has no members yet.
+    pub fn membership(&self) -> Option<ReplicaMembership> {
         let GroupMembership { voters, id, .. } = self.partition.membership();
         let sets = voters.into_iter().map(|set| set.into_iter().collect());
-        id.map(|id| (id, sets.collect()))
+        id.map(|entry| ReplicaMembership { entry, voters: sets.collect() })
     }
 
     /// The last entry of the checkpoint from which the replica was restored at the node's start. `None` if there was

@@ -1,6 +1,8 @@
 //! A cluster of simulated nodes, for tests of code that uses the log.
 mod backup;
 
+pub use backup::RestoredCluster;
+
 use super::{Sim, lock};
 use crate::world::{TaskError, TaskHandle};
 use crate::{

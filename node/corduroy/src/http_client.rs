@@ -162,8 +162,8 @@ pub struct HttpRequest<'a> {
     pub key: Option<&'a str>,
     /// The request is not sent again if it may have taken effect, because its route ignores idempotency keys.
     pub is_at_most_once: bool,
-    /// Other headers, as name and value.
-    pub headers: &'a [(&'a str, &'a str)],
+    /// Other headers.
+    pub headers: HeaderMap,
     /// JSON body.
     pub body: Option<Bytes>,
 }
@@ -243,8 +243,8 @@ impl HttpClient {
         if let Some(authorization) = &self.authorization {
             builder = builder.header(AUTHORIZATION, authorization);
         }
-        for (name, value) in request.headers {
-            builder = builder.header(*name, *value);
+        for (name, value) in &request.headers {
+            builder = builder.header(name, value);
         }
         if let Some(key) = request.key {
             builder = builder.header("idempotency-key", key);

@@ -13,7 +13,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use corduroy_client::{NewRecord, Record, Timestamp};
 use corduroy_runtime::{
     service::{Content, Decoder},
-    streams::{HeaderJson, NewRecordJson},
+    streams::{HeaderJson, NewRecordJson, RecordFieldError},
 };
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use std::fmt;
@@ -112,7 +112,7 @@ pub(super) enum InvalidRecord {
     Array,
     Json(serde_json::Error),
     /// The fields contradict each other, or one is missing or badly encoded.
-    Fields(<NewRecord as TryFrom<NewRecordJson>>::Error),
+    Fields(RecordFieldError),
 }
 
 impl fmt::Display for InvalidRecord {

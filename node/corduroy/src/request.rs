@@ -155,10 +155,11 @@ impl Request {
         self
     }
 
-    /// Sets the query string from the values that are present.
-    pub fn query<const N: usize>(mut self, values: [(&str, Option<String>); N]) -> Self {
-        let pairs = values.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", escaped(&value?))));
-        self.query = pairs.collect::<Vec<_>>().join("&");
+    /// Appends a parameter to the query string, and escapes its value. `None` appends nothing.
+    pub fn query(mut self, name: &str, value: Option<String>) -> Self {
+        let Some(value) = value else { return self };
+        let separator = if self.query.is_empty() { "" } else { "&" };
+        self.query = format!("{}{separator}{name}={}", self.query, escaped(&value));
         self
     }
 
@@ -368,7 +369,7 @@ mod tests {
     fn argument_is_escaped_as_one_path_segment() {
         let uri = |request: Request| request.uri().map_err(|failure| failure.code());
         assert_eq!(uri(Request::get("/a").at("17/A b+\u{e4}?").at(5)), Ok("/a/17%2FA%20b%2B%C3%A4%3F/5".into()));
-        assert_eq!(uri(Request::get("/a").query([("b", Some("c&d".into())), ("e", None)])), Ok("/a?b=c%26d".into()));
+        assert_eq!(uri(Request::get("/a").query("b", Some("c&d".into())).query("e", None)), Ok("/a?b=c%26d".into()));
         for empty in [Request::get("/a").at(""), Request::post("/a").at("").at(5)] {
             assert_eq!(uri(empty), Err(exit::USAGE));
         }

@@ -220,7 +220,7 @@ async fn receive<'c>(
         let mut rest = Reader::new(bytes, 0);
         let (header, request) = decode(&mut rest)?;
         let mut cx = Context { session: session.for_request(request.name()), header, auto_create_partitions };
-        cx.session.renew().map_err(|why| End::of(&cx.header, &why))?;
+        cx.session.renew().map_err(|denied| End::of(&cx.header, &denied.to_string()))?;
         let elements = timeout(RECEIVE_TIMEOUT, session.memory((rest.elements() + 1) * ELEMENT_BYTES))
             .await
             .map_err(io::Error::from)?;

@@ -5,7 +5,7 @@ use crate::codec::{
 };
 use corduroy_log::{Leadership, Log, LogError, Member, NodeId, Partition, check_topic_name};
 use corduroy_runtime::{
-    access::Right,
+    access::{AccessDenied, Right},
     groups,
     kafka_port::{RequestError, Session},
 };
@@ -32,8 +32,8 @@ pub(crate) struct Context {
 pub(crate) enum NoResponse {
     /// This node is starting or cut off.
     NotInCluster(LogError),
-    /// The sender's token is no longer valid, or this node cannot tell. The text is from [`Session::renew`].
-    AccessLost(String),
+    /// The sender's token is no longer valid, or this node cannot tell. The error is from [`Session::renew`].
+    AccessLost(AccessDenied),
     /// An append with `acks=0` has failed with this text.
     AppendFailed(String),
     NoMemory,
@@ -44,7 +44,8 @@ impl fmt::Display for NoResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             NoResponse::NotInCluster(error) => write!(f, "{error}"),
-            NoResponse::AccessLost(text) | NoResponse::AppendFailed(text) => f.write_str(text),
+            NoResponse::AccessLost(denied) => write!(f, "{denied}"),
+            NoResponse::AppendFailed(text) => f.write_str(text),
             NoResponse::NoMemory => f.write_str("there is no memory for its response"),
             NoResponse::UnexpectedSignIn => f.write_str(
                 "the client has signed in already, or this node has no cluster key: then set security.protocol=PLAINTEXT",

@@ -4,7 +4,10 @@ use crate::{BodyFormat, rules::retry::RETRY};
 use corduroy_runtime::config::SettingsReader;
 use rustls::{
     RootCertStore,
-    pki_types::{CertificateDer, pem::PemObject as _},
+    pki_types::{
+        CertificateDer,
+        pem::{self, PemObject as _},
+    },
 };
 use std::{
     collections::BTreeSet,
@@ -90,21 +93,33 @@ fn parse_secret(text: &str, names: &mut BTreeSet<String>) -> Result<(String, Sec
 fn authorities(reader: &mut SettingsReader) -> Vec<CertificateDer<'static>> {
     let Some(file) = reader.get::<PathBuf>("webhook.ca_file") else { return Vec::new() };
     read_authorities(&file).unwrap_or_else(|problem| {
-        reader.refuse("webhook.ca_file", format!("{file:?}"), problem);
+        reader.refuse("webhook.ca_file", format!("{file:?}"), problem.to_string());
         Vec::new()
     })
 }
 
-fn read_authorities(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+/// Why the file of `webhook.ca_file` cannot be used. The text follows the name of the file.
+#[derive(Debug, thiserror::Error)]
+enum CaFileError {
+    #[error("cannot be read: {0}")]
+    Unreadable(pem::Error),
+    #[error("has no certificate in PEM (-----BEGIN CERTIFICATE-----)")]
+    NoCertificate,
+    /// The first certificate has the number 1.
+    #[error("certificate {number} is not valid for an authority: {error}")]
+    InvalidCertificate { number: u32, error: rustls::Error },
+}
+
+fn read_authorities(file: &Path) -> Result<Vec<CertificateDer<'static>>, CaFileError> {
     let found = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let found = found.map_err(|error| format!("cannot be read: {error}"))?;
+    let found = found.map_err(CaFileError::Unreadable)?;
     if found.is_empty() {
-        return Err("has no certificate in PEM (-----BEGIN CERTIFICATE-----)".into());
+        return Err(CaFileError::NoCertificate);
     }
 
     for (certificate, number) in found.iter().zip(1..) {
         let added = RootCertStore::empty().add(certificate.clone());
-        added.map_err(|error| format!("certificate {number} is not valid for an authority: {error}"))?;
+        added.map_err(|error| CaFileError::InvalidCertificate { number, error })?;
     }
     Ok(found)
 }

@@ -70,7 +70,7 @@ async fn orders_continue_without_vouchers_and_expired_events_can_be_redriven() {
     let carried = [Some(shop), Some(shop), Some(shop), Some(&["voucher"][..])];
     let mut cluster = Cluster::of(&carried, "");
     let log = cluster.dir().join("vouchers.json");
-    cluster.nodes[VOUCHERS].environment.push(("CORDUROY_LOGS_FILE".into(), log.display().to_string()));
+    cluster.nodes[VOUCHERS].environment.insert("CORDUROY_LOGS_FILE".into(), log.display().to_string());
     cluster.start_all();
     let client = HttpClient::of(&cluster);
 
@@ -89,7 +89,7 @@ async fn orders_continue_without_vouchers_and_expired_events_can_be_redriven() {
     let gone = wait_for_error(&others, "node", 1).await;
     assert!(gone["text"].as_str().unwrap().starts_with("node 4 is gone"), "{gone}");
     tokio::time::sleep(MAX_AGE.saturating_sub(delivered.elapsed())).await;
-    cluster.nodes[VOUCHERS].environment.push(("CORDUROY_SUBSCRIPTION_VOUCHER_MAX_AGE".into(), format!("{MAX_AGE:?}")));
+    cluster.nodes[VOUCHERS].environment.insert("CORDUROY_SUBSCRIPTION_VOUCHER_MAX_AGE".into(), format!("{MAX_AGE:?}"));
     cluster.nodes[VOUCHERS].start();
 
     // Events from the time of the outage have expired. New events are processed.
@@ -98,7 +98,7 @@ async fn orders_continue_without_vouchers_and_expired_events_can_be_redriven() {
         .await;
     check_reports(&cluster, &client, &log).await;
     cluster.nodes[VOUCHERS].kill();
-    cluster.nodes[VOUCHERS].environment.pop();
+    cluster.nodes[VOUCHERS].environment.remove("CORDUROY_SUBSCRIPTION_VOUCHER_MAX_AGE");
     cluster.start_all();
     let after = deliver_order(&client).await;
     wait_for_vouchers(&client, &after, 1).await;

@@ -71,7 +71,7 @@ fn invalid_value_of_any_setting_is_refused_with_its_name() {
 fn secrets_that_others_can_read_are_refused() {
     let mut cluster = Cluster::without_services(SHOP);
     let node = cluster.node(1);
-    node.environment.push(("CORDUROY_WEBHOOK_SECRETS".into(), "main=whsec_hidden".into()));
+    node.environment.insert("CORDUROY_WEBHOOK_SECRETS".into(), "main=whsec_hidden".into());
     let ended = start_and_wait(node);
     let origin = "webhook.secrets = ... (from CORDUROY_WEBHOOK_SECRETS): ";
     ended.assert(exit::USAGE, &[origin, "set it in the configuration file"]);

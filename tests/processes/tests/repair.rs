@@ -6,7 +6,7 @@ use std::{fs, os::unix::fs::FileExt as _};
 #[tokio::test(flavor = "multi_thread")]
 async fn scrub_repairs_a_flipped_bit_under_load() {
     let mut cluster = Cluster::configured();
-    cluster.node(2).environment.push(("CORDUROY_TIMING_SCRUB_INTERVAL".into(), "10s".into()));
+    cluster.node(2).environment.insert("CORDUROY_TIMING_SCRUB_INTERVAL".into(), "10s".into());
     let mut run = Run::start(cluster, 1).await;
     let client = run.cluster.client().await;
     let value = [b'!'; 64];

@@ -63,7 +63,7 @@ fn order_lists_have_every_acknowledged_order_after_failovers() {
 /// Whether a node's disk has a checkpoint.
 fn has_checkpoints(shop: &SimServices, node: u64) -> bool {
     let disk = shop.logs().sim().copy_disk(node);
-    disk.files().any(|(path, _)| path.extension().is_some_and(|extension| extension == "ckpt"))
+    disk.files().any(|file| file.path.extension().is_some_and(|extension| extension == "ckpt"))
 }
 
 /// Counts the dead letters, blocked inputs and timers that a node has in the services of the checkout.

@@ -225,9 +225,9 @@ fn keys_in_tables_survive_restarts_and_each_user_has_a_quota() {
         }
         for node in 1..=3 {
             let disk = sim.world().copy_disk(node);
-            let mut tables = disk.files().filter(|(path, _)| path.extension().is_some_and(|end| end == "rows"));
+            let mut tables = disk.files().filter(|file| file.path.extension().is_some_and(|end| end == "rows"));
             let first_key = [&[0xff][..], &[0; 16]].concat();
-            assert!(tables.any(|(_, bytes)| bytes.windows(17).any(|row| row == first_key)), "node {node}");
+            assert!(tables.any(|file| file.content.windows(17).any(|row| row == first_key)), "node {node}");
             bells.power_cut(node);
         }
         for node in 1..=3 {

@@ -81,7 +81,7 @@ fn script(seed: u64) -> (u64, u64) {
             .await;
             assert_eq!(followed, fresh, "seed {seed}: node {node}: the view differs from a fresh one");
         }
-        let damaged = cluster.nodes().into_iter().flat_map(|node| sim.view_damages(node)).map(|(_, times)| times).sum();
+        let damaged = cluster.nodes().into_iter().flat_map(|node| sim.view_damages(node).into_values()).sum();
         (rebuilt, damaged)
     })
 }

@@ -34,9 +34,9 @@ pub(super) async fn check(run: &Run, has_checkout: bool) -> Result<(), String> {
     let logs = run.shop.logs();
     logs.running().into_iter().for_each(|node| logs.kill(node));
     let restored = logs.restore(MACHINE, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
-    let (restored, summary) = restored.map_err(|error| format!("the restore failed: {error}"))?;
-    run.record_many(Event::LeftOut, summary.left_out);
-    let shop = run.shop.start_restored(restored).await;
+    let restored = restored.map_err(|error| format!("the restore failed: {error}"))?;
+    run.record_many(Event::LeftOut, restored.summary.left_out);
+    let shop = run.shop.start_restored(restored.cluster).await;
     shop.logs().resume_cluster().await;
     run.sim().sleep(DEADLINES).await;
     if let Some(halt) = run.sim().halted(MACHINE) {

@@ -64,7 +64,7 @@ pub(super) async fn check(run: &Arc<Run>) -> CheckResult {
     let Some(ends) = run.state().backed_up.clone() else { return Ok(()) };
     let fail = |what: String| Violation::new(Invariant::Backup, what);
     let restored = run.cluster.restore(MACHINE, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
-    let (restored, _) = restored.map_err(|error| fail(error.to_string()))?;
+    let restored = restored.map_err(|error| fail(error.to_string()))?.cluster;
     restored.start().await;
     for (topic, _, partition) in all_partitions(run) {
         let Some(&before) = ends.get(&(topic.clone(), partition)) else { continue };

@@ -167,7 +167,7 @@ fn reserve(run: &Run, machine: NodeId) -> bool {
     let survives = |voters: &Vec<NodeId>| voters.iter().filter(stays).count() > voters.len() / 2;
     let is_safe = |partition: Partition| {
         let membership = Probe::new(partition).membership();
-        membership.is_none_or(|(_, sets)| sets.iter().all(survives))
+        membership.is_none_or(|membership| membership.voters.iter().all(survives))
     };
     // A dead node may have the membership that counts.
     let logs: Option<Vec<Log>> = run.machines().into_iter().map(|machine| run.cluster.log(machine)).collect();
@@ -304,6 +304,6 @@ fn find_misplaced(log: &Log, partition: Partition, nodes: &[NodeId]) -> Option<S
         }
     }
     planned.sort_unstable();
-    let voters = Probe::new(partition).membership().map(|(_, voters)| voters).unwrap_or_default();
+    let voters = Probe::new(partition).membership().map(|membership| membership.voters).unwrap_or_default();
     (voters != std::slice::from_ref(&planned)).then(|| format!("{name} has the voters {voters:?}, not {planned:?}"))
 }

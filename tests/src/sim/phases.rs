@@ -272,7 +272,7 @@ fn find_unopened(run: &Run, node: NodeId) -> Option<String> {
 /// Counts the checkpoints that the next start can use.
 fn count_checkpoints(run: &Run, nodes: &[NodeId]) -> u64 {
     let is_checkpoint = |path: &Path| path.extension().is_some_and(|extension| extension == "ckpt");
-    let on = |node: &NodeId| run.sim().durable_image(*node).files().filter(|(path, _)| is_checkpoint(path)).count();
+    let on = |node: &NodeId| run.sim().durable_image(*node).files().filter(|file| is_checkpoint(file.path)).count();
     nodes.iter().map(on).sum::<usize>() as u64
 }
 

@@ -206,9 +206,9 @@ impl Watch {
         let is_known = group.logs.get(&node).is_some_and(|log| log.membership.is_some());
         if (self.run.settings.spares > 0 || self.run.settings.has_learners() || !is_known)
             && !is_refilling
-            && let Some((entry, voters)) = probe.membership()
+            && let Some(membership) = probe.membership()
         {
-            group.note_membership(node, entry, voters);
+            group.note_membership(node, membership.entry, membership.voters);
         }
         let vote = probe.vote();
         if let (None, Some(before)) = (vote, self.votes.get(&(node, probe.id()))) {

@@ -190,5 +190,5 @@ fn put_back(sim: &Sim, node: NodeId, path: &Path, kind: CopyDamageKind, older: &
 }
 
 fn content<'a>(image: &'a DiskImage, path: &Path) -> Option<&'a [u8]> {
-    image.files().find(|(known, _)| *known == path).map(|(_, bytes)| bytes)
+    image.files().find(|file| file.path == path).map(|file| file.content)
 }

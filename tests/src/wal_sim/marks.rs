@@ -26,12 +26,14 @@ impl DurableMark {
 
 /// The segments of a disk, oldest first.
 pub(crate) fn segments(image: &DiskImage) -> Vec<(&Path, &[u8])> {
-    image.files().filter(|(path, _)| path.extension().is_some_and(|extension| extension == "seg")).collect()
+    let files = image.files().filter(|file| file.path.extension().is_some_and(|extension| extension == "seg"));
+    files.map(|file| (file.path, file.content)).collect()
 }
 
 /// The cold files of a disk, oldest first.
 pub(crate) fn cold_files(image: &DiskImage) -> Vec<(&Path, &[u8])> {
-    image.files().filter(|(path, _)| path.extension().is_some_and(|extension| extension == "cold")).collect()
+    let files = image.files().filter(|file| file.path.extension().is_some_and(|extension| extension == "cold"));
+    files.map(|file| (file.path, file.content)).collect()
 }
 
 /// The number in the name of a segment.

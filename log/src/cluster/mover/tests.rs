@@ -1,5 +1,5 @@
 //! Whole moves, in simulated clusters.
-use super::report;
+use super::{ReportError, report};
 use crate::{
     Consistency, Log, LogError, NewRecord, NewTopic,
     cluster::Map,
@@ -155,7 +155,7 @@ fn target_is_not_reported_after_members_have_changed() {
             let accepted = report(log.controller(), &partition, &current, 7).await;
             (accepted, report(log.controller(), &partition, &old, 7).await)
         });
-        let changed = Err("the members have changed meanwhile".to_owned());
+        let changed = Err(ReportError::MembersChanged);
         assert_eq!(reported.await.expect("the node lives"), (Ok(()), changed));
     });
 }

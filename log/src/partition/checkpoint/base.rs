@@ -24,7 +24,13 @@ use crate::{
 use bytes::Bytes;
 use corduroy_proto::v1 as pb;
 use prost::Message as _;
-use std::{collections::BTreeSet, io, ops::Range, path::Path, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    io,
+    ops::Range,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// Maximum size of a chunk in bytes.
 const CHUNK_BYTES: u64 = 512 << 10;
@@ -445,6 +451,14 @@ fn lost_base(store: &Store, partition: PartitionId, index: u64, error: ReadError
     Ok(halt(format!("{}: {error}; the log of partition {partition} begins after this checkpoint", path.display())))
 }
 
+/// Why a checkpoint of a stopped node, or one of its files, cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {error}", file.display())]
+pub(crate) struct UnreadableCheckpoint {
+    file: PathBuf,
+    error: ReadError,
+}
+
 /// The checkpoints of a node that is not running. Changes nothing.
 pub(crate) struct OfflineCheckpoints {
     store: Store,
@@ -466,20 +480,24 @@ impl OfflineCheckpoints {
         own.rev().filter_map(move |name| self.read(partition, name.index).ok())
     }
 
-    pub(crate) fn read(&self, partition: PartitionId, index: u64) -> Result<pb::PartitionSnapshot, String> {
-        self.store.read(partition, index).map_err(|error| self.with_path(partition, index, &error))
+    pub(crate) fn read(
+        &self,
+        partition: PartitionId,
+        index: u64,
+    ) -> Result<pb::PartitionSnapshot, UnreadableCheckpoint> {
+        self.store.read(partition, index).map_err(|error| self.with_path(partition, index, error))
     }
 
     /// Opens the archive of a checkpoint, if there is one. The checkpoint itself may be damaged.
-    pub(crate) fn archive(&self, partition: PartitionId, index: u64) -> Result<Option<Archive>, String> {
+    pub(crate) fn archive(&self, partition: PartitionId, index: u64) -> Result<Option<Archive>, UnreadableCheckpoint> {
         let name = FileName { kind: FileKind::Archive, partition, index };
-        let open = || self.store.archive(partition, index).map_err(|error| format!("{name}: {error}"));
-        self.names.contains(&name).then(open).transpose()
+        let archive = self.names.contains(&name).then(|| self.store.archive(partition, index)).transpose();
+        archive.map_err(|error| UnreadableCheckpoint { file: name.to_string().into(), error: error.into() })
     }
 
     /// Reads a checkpoint with its table and its archive.
-    pub(crate) fn image(&self, partition: PartitionId, index: u64) -> Result<BaseImage, String> {
-        BaseImage::read(&self.store, partition, index).map_err(|error| self.with_path(partition, index, &error))
+    pub(crate) fn image(&self, partition: PartitionId, index: u64) -> Result<BaseImage, UnreadableCheckpoint> {
+        BaseImage::read(&self.store, partition, index).map_err(|error| self.with_path(partition, index, error))
     }
 
     /// As [`OfflineCheckpoints::image`], but damaged blocks of the archive are taken from other archives of the partition.
@@ -503,7 +521,7 @@ impl OfflineCheckpoints {
         image.files.iter().flatten().all(|table| table.damaged_blocks().next().is_none()).then_some(image)
     }
 
-    fn with_path(&self, partition: PartitionId, index: u64, error: &ReadError) -> String {
-        format!("{}: {error}", self.store.path(partition, index).display())
+    fn with_path(&self, partition: PartitionId, index: u64, error: ReadError) -> UnreadableCheckpoint {
+        UnreadableCheckpoint { file: self.store.path(partition, index), error }
     }
 }

@@ -33,7 +33,7 @@ mod table;
 mod writer;
 
 pub(crate) use archive::{Archive, ArchiveDamage, ArchivedEntry, Base, DamagedBlock, LogStart, has_whole_history};
-pub(crate) use base::{BaseImage, OfflineCheckpoints, snapshot_bytes};
+pub(crate) use base::{BaseImage, OfflineCheckpoints, UnreadableCheckpoint, snapshot_bytes};
 pub(super) use file::MAX_BODY as MAX_CHECKPOINT_BYTES;
 pub(crate) use file::Owner;
 pub(crate) use schedule::{Policy, Scheduler};

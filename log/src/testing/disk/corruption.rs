@@ -65,10 +65,19 @@ pub struct CorruptedFile {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskImage(Vec<(PathBuf, Option<Vec<u8>>)>);
 
+/// One file of a [`DiskImage`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ImageFile<'a> {
+    /// Path of the file.
+    pub path: &'a Path,
+    /// All bytes of the file.
+    pub content: &'a [u8],
+}
+
 impl DiskImage {
-    /// Paths and contents of the files, ordered by path.
-    pub fn files(&self) -> impl Iterator<Item = (&Path, &[u8])> {
-        self.0.iter().filter_map(|(path, bytes)| Some((path.as_path(), bytes.as_deref()?)))
+    /// The files, ordered by path.
+    pub fn files(&self) -> impl Iterator<Item = ImageFile<'_>> {
+        self.0.iter().filter_map(|(path, bytes)| Some(ImageFile { path: path.as_path(), content: bytes.as_deref()? }))
     }
 
     /// Replaces the content of a file in this copy. Has no effect if there is no such file.

@@ -89,6 +89,15 @@ impl From<DiskError> for io::Error {
     }
 }
 
+/// A call of the disk that has failed, from [`Sim::disk_failures`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskFailure {
+    /// The kind of call.
+    pub call: DiskCall,
+    /// The error that the call returned.
+    pub error: DiskError,
+}
+
 /// An injected error that was not returned yet.
 #[derive(Clone, Debug)]
 struct PlannedFault {
@@ -121,7 +130,7 @@ fn holds_a_vote(bytes: &[u8]) -> bool {
 #[derive(Debug, Default)]
 pub(in crate::testing) struct Faults {
     pending: Vec<PlannedFault>,
-    pub(in crate::testing) failures: Vec<(DiskCall, DiskError)>,
+    pub(in crate::testing) failures: Vec<DiskFailure>,
     pub(super) capacity: Option<u64>,
     read_only: bool,
     planted: Option<PlantedBug>,
@@ -164,7 +173,7 @@ impl Faults {
 
     /// Records that a call failed, and returns the error.
     pub(super) fn record_failure(&mut self, call: DiskCall, error: DiskError) -> io::Error {
-        self.failures.push((call, error));
+        self.failures.push(DiskFailure { call, error });
         error.into()
     }
 
@@ -202,7 +211,7 @@ impl Sim {
     }
 
     /// The calls that failed so far because of an injected fault or a full disk, in order.
-    pub fn disk_failures(&self, node: NodeId) -> Vec<(DiskCall, DiskError)> {
+    pub fn disk_failures(&self, node: NodeId) -> Vec<DiskFailure> {
         lock(&self.universe().storage(node)).faults.failures.clone()
     }
 

@@ -37,8 +37,8 @@ mod storage;
 
 pub(super) use storage::Storage;
 
-pub use corruption::{CorruptedFile, Corruption, DiskImage};
-pub use faults::{DiskCall, DiskError, PlantedBug};
+pub use corruption::{CorruptedFile, Corruption, DiskImage, ImageFile};
+pub use faults::{DiskCall, DiskError, DiskFailure, PlantedBug};
 
 /// Access to a node's disk for one run of the node.
 #[derive(Clone)]

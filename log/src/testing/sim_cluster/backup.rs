@@ -49,6 +49,15 @@ impl BackupSource for AnyNode {
     }
 }
 
+/// The result of [`SimCluster::restore`].
+#[derive(Clone, Debug)]
+pub struct RestoredCluster {
+    /// The new cluster. Its only node does not run yet.
+    pub cluster: SimCluster,
+    /// What the restore reports.
+    pub summary: RestoreSummary,
+}
+
 impl SimCluster {
     /// The directory in which [`SimCluster::back_up`] keeps its backup.
     pub const BACKUP_DIR: &str = "/backup";
@@ -118,7 +127,7 @@ impl SimCluster {
         machine: NodeId,
         source: RestoreSource,
         without: &[&str],
-    ) -> Result<(SimCluster, RestoreSummary), BackupError> {
+    ) -> Result<RestoredCluster, BackupError> {
         let without = without.iter().map(|topic| (*topic).to_owned()).collect();
         self.restore_with(machine, source, |request| request.without = without).await
     }
@@ -129,7 +138,7 @@ impl SimCluster {
         machine: NodeId,
         source: RestoreSource,
         adjust: impl FnOnce(&mut RestoreRequest),
-    ) -> Result<(SimCluster, RestoreSummary), BackupError> {
+    ) -> Result<RestoredCluster, BackupError> {
         self.forget(machine);
         let env = self.sim().restart(machine);
         let unknown = JoinedNode { id: 0, incarnation: [0; 16], nodes: Vec::new() };
@@ -156,7 +165,7 @@ impl SimCluster {
             logs: Mutex::default(),
             joined: Mutex::new(BTreeMap::from([(machine, summary.node.clone())])),
         };
-        Ok((SimCluster { inner: Arc::new(inner) }, summary))
+        Ok(RestoredCluster { cluster: SimCluster { inner: Arc::new(inner) }, summary })
     }
 }
 

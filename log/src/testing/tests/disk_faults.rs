@@ -1,6 +1,6 @@
 //! Injected disk faults have the requested effect.
 use super::*;
-use crate::testing::{Corruption, DiskCall, DiskError, PlantedBug};
+use crate::testing::{Corruption, DiskCall, DiskError, DiskFailure, PlantedBug};
 use std::{io, sync::Arc};
 
 const FILE: &str = "/data/file";
@@ -60,7 +60,8 @@ fn full_disk_allows_only_overwrites() {
         let failures = sim.disk_failures(1);
         assert_eq!(
             failures,
-            [DiskCall::Allocate, DiskCall::Write, DiskCall::Allocate].map(|call| (call, DiskError::Full))
+            [DiskCall::Allocate, DiskCall::Write, DiskCall::Allocate]
+                .map(|call| DiskFailure { call, error: DiskError::Full })
         );
     });
 }
@@ -94,7 +95,7 @@ fn nth_disk_call_fails_once_with_requested_error() {
             sim.fail_disk(1, call, 1, DiskError::Io);
             assert_eq!(errno(&run().unwrap_err()), Some(5), "{call:?}");
             run().unwrap_or_else(|error| panic!("{call:?} fails once: {error}"));
-            assert_eq!(sim.disk_failures(1).last(), Some(&(call, DiskError::Io)));
+            assert_eq!(sim.disk_failures(1).last(), Some(&DiskFailure { call, error: DiskError::Io }));
         }
         sim.fail_disk(1, DiskCall::Write, 1, DiskError::Io);
         sim.clear_disk_faults(1);
@@ -239,7 +240,7 @@ fn restored_disk_image_equals_original() {
         let file = three_sectors(&sim).await;
         let copy = sim.copy_disk(1);
         assert_eq!(
-            copy.files().map(|(path, bytes)| (path.to_owned(), bytes.len())).collect::<Vec<_>>(),
+            copy.files().map(|file| (file.path.to_owned(), file.content.len())).collect::<Vec<_>>(),
             [(FILE.into(), 1536)]
         );
         file.write_all_at(0, &[&[9; 512]]).unwrap();

@@ -96,7 +96,7 @@ fn crashes_cause_every_view_damage_deterministically() {
         })
     };
     let (held, damages) = lives(5);
-    let seen: Vec<ViewDamage> = damages.iter().filter(|(_, times)| *times > 0).map(|(damage, _)| *damage).collect();
+    let seen: Vec<ViewDamage> = damages.iter().filter(|(_, times)| **times > 0).map(|(damage, _)| *damage).collect();
     assert_eq!(seen, ViewDamage::ALL.into_iter().filter(|d| *d != ViewDamage::OtherNode).collect::<Vec<_>>());
     assert_eq!(lives(5), (held, damages));
 }

@@ -22,6 +22,7 @@ use crate::{
     world::{Direction, Pair, StoreChange, StoreError, Tree, ViewStore, Views},
 };
 use std::{
+    collections::BTreeMap,
     fmt,
     ops::Bound,
     path::{Path, PathBuf},
@@ -228,7 +229,7 @@ impl Sim {
     }
 
     /// Number of stores damaged so far, by kind. Excludes the effects of [`Sim::fail_view_operations`].
-    pub fn view_damages(&self, node: NodeId) -> Vec<(ViewDamage, u64)> {
+    pub fn view_damages(&self, node: NodeId) -> BTreeMap<ViewDamage, u64> {
         lock(&self.universe().stores(node)).damages()
     }
 }

@@ -172,8 +172,8 @@ impl StoreSet {
         self.one_in = one_in;
     }
 
-    pub(super) fn damages(&self) -> Vec<(ViewDamage, u64)> {
-        self.damages.iter().map(|(damage, times)| (*damage, *times)).collect()
+    pub(super) fn damages(&self) -> BTreeMap<ViewDamage, u64> {
+        self.damages.clone()
     }
 
     /// Fails if the seed selects this operation; see

@@ -183,7 +183,7 @@ impl Run<'_> {
     async fn settle(&mut self) {
         if self.full {
             self.sim.sleep(3 * CHECK_INTERVAL).await;
-            let full = self.sim.disk_failures(1).iter().any(|(_, error)| *error == DiskError::Full);
+            let full = self.sim.disk_failures(1).iter().any(|failure| failure.error == DiskError::Full);
             self.coverage.borrow_mut().full += u64::from(full);
             self.sim.set_disk_capacity(1, None);
             self.full = false;

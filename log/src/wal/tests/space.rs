@@ -1,7 +1,7 @@
 //! Full disks and preallocated files.
 use super::*;
 use crate::{
-    testing::{DiskCall, DiskError, Sim},
+    testing::{DiskCall, DiskError, DiskFailure, Sim},
     wal::{Identity, Space, WalOptions, supply::CHECK_INTERVAL},
 };
 use std::{
@@ -56,7 +56,7 @@ fn names(sim: &Sim) -> Vec<String> {
 }
 
 fn ran_out_of_space(sim: &Sim) -> bool {
-    sim.disk_failures(1).iter().any(|(_, error)| *error == DiskError::Full)
+    sim.disk_failures(1).iter().any(|failure| failure.error == DiskError::Full)
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn rotating(call: DiskCall, nth: u64, error: DiskError, options: &WalOptions) ->
             sim.sleep(Duration::from_millis(200)).await;
         }
         let fired = sim.disk_failures(1);
-        assert_eq!(fired, [(call, error)], "the fault was injected");
+        assert_eq!(fired, [DiskFailure { call, error }], "the fault was injected");
         let halt = sim.halted(1);
         assert_eq!(halt.is_none(), acknowledged == 40, "{call:?} {nth}: {acknowledged}, {halt:?}");
         drop((wal, log));

@@ -309,7 +309,7 @@ pub(super) fn connection(stream: Box<dyn ByteStream>, peer: Option<ProvenPeer>) 
             Ok(Some(packet)) => Some((Ok(packet), Some((receiver, lost)))),
             end => {
                 let _ = lost.send(());
-                end.err().map(|why| (Err(NetError::Lost(why)), None))
+                end.err().map(|error| (Err(error), None))
             }
         }
     });
@@ -364,13 +364,13 @@ struct Receiver {
 }
 
 impl Receiver {
-    /// Receives the next packet. `None`: the other side has closed the connection. The error is the reason why the
-    /// connection is lost.
-    async fn next(&mut self) -> Result<Option<Packet>, String> {
+    /// Receives the next packet. `None`: the other side has closed the connection.
+    async fn next(&mut self) -> Result<Option<Packet>, NetError> {
         loop {
             let length = self.buffer.first_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize);
             if length > PACKET_BYTES {
-                return Err(format!("a packet of {length} bytes is larger than the limit of {PACKET_BYTES}"));
+                let why = format!("a packet of {length} bytes is larger than the limit of {PACKET_BYTES}");
+                return Err(NetError::Lost(why));
             }
 
             let missing = (HEADER_LEN + length).saturating_sub(self.buffer.len());
@@ -380,7 +380,7 @@ impl Receiver {
                 if frame.is_empty() {
                     continue;
                 }
-                return packet::decode(frame).map(Some).map_err(|error| error.to_string());
+                return packet::decode(frame).map(Some).map_err(|error| NetError::Lost(error.to_string()));
             }
 
             self.buffer.reserve(missing);
@@ -393,15 +393,17 @@ impl Receiver {
 
             match read {
                 Some(Ok(0)) if self.buffer.is_empty() => return Ok(None),
-                Some(Ok(0)) => return Err("closed within a packet".into()),
+                Some(Ok(0)) => return Err(NetError::Lost("closed within a packet".into())),
                 Some(Ok(_)) => {
                     self.heard = Instant::now();
                     if self.peer.as_mut().is_some_and(|peer| !peer.is_trusted(self.heard)) {
-                        return Err("the certificate of the other node is no longer trusted".into());
+                        return Err(NetError::Lost("the certificate of the other node is no longer trusted".into()));
                     }
                 }
-                Some(Err(error)) => return Err(error.to_string()),
-                None if self.heard.elapsed() >= SILENCE => return Err(format!("nothing arrived for {SILENCE:?}")),
+                Some(Err(error)) => return Err(NetError::Lost(error.to_string())),
+                None if self.heard.elapsed() >= SILENCE => {
+                    return Err(NetError::Lost(format!("nothing arrived for {SILENCE:?}")));
+                }
                 None => self.silence.as_mut().reset(self.heard + SILENCE),
             }
         }

@@ -172,9 +172,11 @@ impl Cluster {
         self.nodes.iter_mut().for_each(|node| node.program = Some(program.as_ref().to_owned()));
     }
 
-    /// Adds to [`NodeProcess::environment`] of all nodes.
+    /// Sets a variable in [`NodeProcess::environment`] of all nodes.
     pub fn set_env(&mut self, name: &str, value: &str) {
-        self.nodes.iter_mut().for_each(|node| node.environment.push((name.to_owned(), value.to_owned())));
+        for node in &mut self.nodes {
+            node.environment.insert(name.to_owned(), value.to_owned());
+        }
     }
 
     /// Lets the processes that start from now on serve Kafka clients. Returns their addresses, in the order of their ids.
@@ -185,7 +187,7 @@ impl Cluster {
         let mut addresses = Vec::new();
         for node in &mut self.nodes {
             let address = address(unused_port()?);
-            node.environment.push(("CORDUROY_LISTEN_KAFKA".to_owned(), address.clone()));
+            node.environment.insert("CORDUROY_LISTEN_KAFKA".to_owned(), address.clone());
             addresses.push(address);
         }
         Ok(addresses)

@@ -6,6 +6,7 @@ use crate::{
 use corduroy_log::world::real::reserve_ports;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::{
+    collections::BTreeMap,
     ffi::OsStr,
     fs::{self, OpenOptions},
     io,
@@ -92,8 +93,8 @@ pub struct NodeProcess {
     pub cluster_key: Option<PathBuf>,
     /// Flags with which it joins a running cluster. `None`: it starts the cluster with the others.
     pub join: Option<Vec<String>>,
-    /// Environment variables, such as those of settings.
-    pub environment: Vec<(String, String)>,
+    /// Environment variables by name, such as those of settings.
+    pub environment: BTreeMap<String, String>,
     /// Start it as an init system does: it inherits no settings from this process, and would outlive a crash of it. Default: `false`.
     pub is_standalone: bool,
     /// The services that it runs, as the configuration of the cluster lists them. `None`: all.
@@ -115,7 +116,7 @@ impl NodeProcess {
             program: None,
             cluster_key: None,
             join: None,
-            environment: Vec::new(),
+            environment: BTreeMap::new(),
             is_standalone: false,
             services: None,
             log: dir.join(format!("node-{id}.log")),
@@ -170,7 +171,7 @@ impl NodeProcess {
         if !self.is_standalone {
             supervise(&mut command);
         }
-        command.envs(self.environment.iter().cloned());
+        command.envs(&self.environment);
 
         let log = OpenOptions::new().create(true).append(true).open(&self.log)?;
         self.log_start = usize::try_from(log.metadata()?.len()).unwrap_or(usize::MAX);

@@ -227,13 +227,13 @@ impl Issue {
         tempfile::tempfile_in(dir).map(drop).map_err(unwritable)
     }
 
-    fn write(&self, credentials: &Credentials, only_token: bool) -> Result<(), String> {
+    fn write(&self, credentials: &Credentials, only_token: bool) -> Result<(), Failure> {
         let text = if only_token { format!("{}\n", credentials.token.as_str()).into() } else { credentials.to_text() };
         match &self.output {
-            Some(file) => {
-                save_secret(file, &text, true).map_err(|error| format!("cannot write {}: {error}", file.display()))
-            }
-            None => print_secret(&text).map_err(|error| format!("cannot write to standard output: {error}")),
+            Some(file) => save_secret(file, &text, true)
+                .map_err(|error| Failure::refused(format!("cannot write {}: {error}", file.display()))),
+            None => print_secret(&text)
+                .map_err(|error| Failure::refused(format!("cannot write to standard output: {error}"))),
         }
     }
 }

@@ -62,7 +62,9 @@ impl From<Command> for Request {
     fn from(command: Command) -> Self {
         match command {
             Command::List { filter: Filter { service, reason, key } } => Request::get("/_corduroy/dead-letters")
-                .query([("service", service), ("reason", reason), ("key", key)])
+                .query("service", service)
+                .query("reason", reason)
+                .query("key", key)
                 .columns(&["id", "key", "reason", "blocked", "lastAt", "error"]),
             Command::Show { id } => Request::get("/_corduroy/dead-letters").at(id),
             Command::Redrive { id: Some(id), .. } => {

@@ -69,7 +69,7 @@ fn parse_point(text: &str) -> Result<String, String> {
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let request = Request::get("/_corduroy/inspect").at(&args.target.service).at(&args.target.key);
-    let request = request.query([("at", args.at.clone()), ("events", Some(args.events.to_string()))]);
+    let request = request.query("at", args.at.clone()).query("events", Some(args.events.to_string()));
     request::run(&args.http, &request, format, text)
 }
 

@@ -326,7 +326,7 @@ mod tests {
     }
 
     fn is_read_by_configuration(variable: &str) -> bool {
-        let environment = vec![(variable.to_owned(), char::REPLACEMENT_CHARACTER.into())];
+        let environment = [(variable.to_owned(), char::REPLACEMENT_CHARACTER.to_string())].into();
         let loaded = NodeConfig::load(&ConfigSources { environment, ..ConfigSources::default() });
         loaded.is_err_and(|error| error.to_string().contains(variable))
     }

@@ -133,8 +133,7 @@ pub(super) fn run(args: Args, app: &App) -> Result<(), Failure> {
     let mut sources = ConfigSources { file: file.clone(), ..ConfigSources::default() }.with_process_environment();
     if let Some(address) = &args.listen_kafka {
         // Only programs with a Kafka port have this setting, so `Flags` has no field for it.
-        sources.environment.retain(|(name, _)| name != KAFKA_VARIABLE);
-        sources.environment.push((KAFKA_VARIABLE.into(), address.clone()));
+        sources.environment.insert(KAFKA_VARIABLE.into(), address.clone());
     }
     let LoadedConfig { node: mut config, own: node } = app.load(&ConfigSources { flags: flags(args), ..sources })?;
 

@@ -25,10 +25,11 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args, format: Option<Format>) -> Result<(), Failure> {
-    let filter = [("service", args.service), ("key", args.key), ("limit", Some(args.limit.to_string()))];
     args.http.send(
         &Request::get("/_corduroy/timers")
-            .query(filter)
+            .query("service", args.service)
+            .query("key", args.key)
+            .query("limit", Some(args.limit.to_string()))
             .columns(&["id", "due", "key", "name", "command", "data", "error"]),
         format,
     )

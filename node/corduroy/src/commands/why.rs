@@ -72,7 +72,7 @@ struct Event {
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let since = args.since.map(|time| humantime::format_rfc3339(time.max(UNIX_EPOCH)).to_string());
-    let request = Request::get("/_corduroy/why").at(&args.key).query([("since", since)]).check(check_found);
+    let request = Request::get("/_corduroy/why").at(&args.key).query("since", since).check(check_found);
     request::run(&args.http, &request, format, text)
 }
 

@@ -241,14 +241,9 @@ impl Session {
     }
 
     /// Updates the rights of the client. After an error the connection must end: the token is no longer valid, or this node cannot tell.
-    pub fn renew(&mut self) -> Result<(), String> {
+    pub fn renew(&mut self) -> Result<(), AccessDenied> {
         self.principal.renew(&self.connection.groups.log);
-        let checked = if self.principal.has_no_rights() {
-            self.require(Right::Read("*"), "")
-        } else {
-            self.principal.check_lease()
-        };
-        checked.map_err(|denied| denied.to_string())
+        if self.principal.has_no_rights() { self.require(Right::Read("*"), "") } else { self.principal.check_lease() }
     }
 
     /// Checks a right. The audit log gets a refusal, with its object.

@@ -99,12 +99,19 @@ pub struct NodeEntry {
     pub services: Option<Vec<String>>,
 }
 
+/// A text is not a [`NodeEntry`] of the form `ID=HOST:PORT`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not ID=HOST:PORT")]
+pub struct InvalidNodeEntry {
+    text: String,
+}
+
 /// Parses `ID=HOST:PORT`, an element of `--peers`.
 impl FromStr for NodeEntry {
-    type Err = String;
+    type Err = InvalidNodeEntry;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not ID=HOST:PORT");
+    fn from_str(text: &str) -> Result<Self, InvalidNodeEntry> {
+        let wrong = || InvalidNodeEntry { text: text.to_owned() };
         let (id, peer) = text.split_once('=').ok_or_else(wrong)?;
         Ok(NodeEntry {
             id: id.trim().parse().map_err(|_| wrong())?,

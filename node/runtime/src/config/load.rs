@@ -7,10 +7,12 @@ use super::{
 };
 use figment::{
     Figment, Metadata, Profile, Provider,
+    error::Kind,
     providers::{Format, Serialized, Toml},
     value::{Dict, Map, Value},
 };
 use std::{
+    collections::BTreeMap,
     ffi::OsString,
     path::{Path, PathBuf},
 };
@@ -20,8 +22,8 @@ use std::{
 pub struct ConfigSources {
     /// The TOML file, if any.
     pub file: Option<PathBuf>,
-    /// Environment variables: name and value. See [`ConfigSources::with_process_environment`].
-    pub environment: Vec<(String, String)>,
+    /// Environment variables, by name. See [`ConfigSources::with_process_environment`].
+    pub environment: BTreeMap<String, String>,
     /// Values from the command line.
     pub flags: Flags,
 }
@@ -233,7 +235,7 @@ struct Variable<'a> {
 
 impl<'a> Variable<'a> {
     /// The variable of a key. `None`: the variable is not set, or it belongs to a flag and is empty.
-    fn find(key: &'a str, environment: &[(String, String)]) -> Result<Option<Self>, ConfigError> {
+    fn find(key: &'a str, environment: &BTreeMap<String, String>) -> Result<Option<Self>, ConfigError> {
         let variable = match key {
             "node_id" => "CORDUROY_ID".to_owned(),
             "nodes" => "CORDUROY_PEERS".to_owned(),
@@ -242,7 +244,7 @@ impl<'a> Variable<'a> {
             _ => format!("CORDUROY_{}", key.replace('.', "_").to_uppercase()),
         };
 
-        let Some((_, text)) = environment.iter().find(|(name, _)| *name == variable) else { return Ok(None) };
+        let Some(text) = environment.get(&variable) else { return Ok(None) };
         if text.is_empty() && FLAG_KEYS.contains(&key) {
             return Ok(None);
         }
@@ -256,21 +258,22 @@ impl<'a> Variable<'a> {
         }
         match parse_variable(key, text) {
             Ok(value) => Ok(Some(Variable { key, variable, value })),
-            Err(problem) => refuse(format!("{text:?}"), problem),
+            Err(problem) => refuse(format!("{text:?}"), problem.to_string()),
         }
     }
 }
 
 /// Converts the text of a variable to the value that the key has in a file.
-fn parse_variable(key: &str, text: &str) -> Result<Value, String> {
+fn parse_variable(key: &str, text: &str) -> Result<Value, Kind> {
     let string = Value::from(text);
-    let problem = |error: figment::Error| error.kind.to_string();
+    let problem = |error: figment::Error| error.kind;
     let names = || string.deserialize().map(|Names(names)| names).map_err(problem);
 
     match key {
         "services" | "join" => Ok(names()?.into()),
         "nodes" => {
-            let nodes: Vec<NodeEntry> = names()?.iter().map(|node| node.parse()).collect::<Result<_, _>>()?;
+            let nodes = names()?.iter().map(|node| node.parse::<NodeEntry>()).collect::<Result<Vec<_>, _>>();
+            let nodes = nodes.map_err(|error| Kind::Message(error.to_string()))?;
             Value::serialize(nodes).map_err(problem)
         }
         "insecure_dev" => string.deserialize().map(|Switch(on)| on.unwrap_or_default().into()).map_err(problem),

@@ -35,7 +35,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 
 pub(crate) use self::validate::{reachable_address, split_address};
 pub use self::{
-    flags::{Flags, NodeEntry},
+    flags::{Flags, InvalidNodeEntry, NodeEntry},
     load::{ConfigSources, LoadedConfig, keys, reference},
     reader::SettingsReader,
 };

@@ -2,6 +2,7 @@
 use super::*;
 use corduroy_log::ClusterId;
 use std::{
+    collections::BTreeMap,
     ffi::OsStr,
     fs::{self, Permissions},
     io::Write as _,
@@ -83,7 +84,7 @@ fn every_limit_and_time_can_be_set_in_file_and_environment() {
     let mut tested = 0;
     for key in keys(|_| ()).iter().filter(|key| key.starts_with("limits.") || key.starts_with("timing.")) {
         let variable = format!("CORDUROY_{}", key.replace('.', "_").to_uppercase());
-        let environment = vec![(variable.clone(), "?".into())];
+        let environment = BTreeMap::from([(variable.clone(), "?".into())]);
         let refusal = NodeConfig::load(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() });
         let refusal = refusal.expect_err("neither a number, a size nor a time").to_string();
         assert!(refusal.starts_with(&format!("{key} = \"?\" (from {variable}): ")), "{refusal}");
@@ -96,7 +97,7 @@ fn every_limit_and_time_can_be_set_in_file_and_environment() {
     let config = load_file(text, flags()).expect("valid").log;
     assert_eq!((config.limits.hot_tail_total_bytes, config.limits.index_cache_bytes), (1 << 30, 64 << 20));
     assert_eq!((config.limits.checkpoint_bytes, config.timing.checkpoint_interval), (8 << 20, Duration::from_secs(20)));
-    let environment = vec![("CORDUROY_LIMITS_CHECKPOINT".into(), "9MiB".into())];
+    let environment = BTreeMap::from([("CORDUROY_LIMITS_CHECKPOINT".into(), "9MiB".into())]);
     let config =
         NodeConfig::load(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() }).expect("valid");
     assert_eq!(config.log.limits.checkpoint_bytes, 9 << 20);
@@ -111,14 +112,15 @@ fn documented_defaults_of_limits_and_times_are_correct() {
         let node = (config.services.keep, config.shutdown_timeout, config.security.anonymous_bytes);
         format!("{:#?}", (config.log.limits, config.log.timing, node))
     };
-    let actual = load(Vec::new());
+    let actual = load(BTreeMap::new());
     for key in keys(|_| ()) {
         if !key.starts_with("limits.") && !key.starts_with("timing.") && key != "shutdown_timeout" {
             continue;
         }
         let row = DOCUMENTATION.lines().find_map(|line| line.strip_prefix(&format!("| `{key}` | `")));
         let default = row.and_then(|row| row.split('`').next()).expect(&key);
-        let documented = load(vec![(format!("CORDUROY_{}", key.replace('.', "_").to_uppercase()), default.to_owned())]);
+        let documented =
+            load(BTreeMap::from([(format!("CORDUROY_{}", key.replace('.', "_").to_uppercase()), default.to_owned())]));
         assert!(
             documented == actual,
             "{default} is not the default of {key}: correct docs/operate/configuration.md\n{actual}"
@@ -156,7 +158,7 @@ fn operator_settings_are_read_from_file_and_environment() {
     let config = load_file(text, flags()).expect("valid");
     assert_eq!((config.alert_at, config.services.backoff), (7, Duration::from_secs(2)));
     assert_eq!(config.log_file, Some(LogFile { path: "node.log".into(), size: 1 << 20 }));
-    let environment = vec![("CORDUROY_LOGS_FILE".into(), "/tmp/node.log".into())];
+    let environment = BTreeMap::from([("CORDUROY_LOGS_FILE".into(), "/tmp/node.log".into())]);
     let config =
         NodeConfig::load(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() }).expect("valid");
     assert_eq!(config.log_file.map(|file| file.path), Some("/tmp/node.log".into()));
@@ -207,7 +209,7 @@ fn environment_overrides_the_file() {
     file.write_all(b"[limits]\nbatch = \"2MiB\"\n").expect("written");
     let sources = ConfigSources {
         file: Some(file.path().to_owned()),
-        environment: vec![("CORDUROY_LIMITS_BATCH".into(), "3MiB".into())],
+        environment: BTreeMap::from([("CORDUROY_LIMITS_BATCH".into(), "3MiB".into())]),
         flags: flags(),
     };
     assert_eq!(NodeConfig::load(&sources).expect("valid").log.limits.batch_bytes, 3 << 20);
@@ -222,10 +224,10 @@ fn secrets_are_read_only_from_a_private_file() {
         NodeConfig::load_with(sources, |reader| reader.secrets("webhook.secrets")).map(|loaded| loaded.own)
     };
     assert_eq!(load(&sources), Ok(vec!["a=1".into(), "b=2".into()]));
-    sources.environment = vec![("CORDUROY_WEBHOOK_SECRETS".into(), "a=1".into())];
+    sources.environment = BTreeMap::from([("CORDUROY_WEBHOOK_SECRETS".into(), "a=1".into())]);
     let refusal = load(&sources).expect_err("other processes can read it").to_string();
     assert!(refusal.starts_with("webhook.secrets = ... (from CORDUROY_WEBHOOK_SECRETS): "), "{refusal}");
-    sources.environment = vec![("CORDUROY_WEBHOOK_SECRETS".into(), String::new())];
+    sources.environment = BTreeMap::from([("CORDUROY_WEBHOOK_SECRETS".into(), String::new())]);
     assert_eq!(load(&sources), Ok(Vec::new()), "an empty variable has no secrets");
 }
 
@@ -234,7 +236,7 @@ fn path_may_have_any_bytes_and_other_settings_must_be_utf8() {
     let data = PathBuf::from(OsStr::from_bytes(b"caf\xe9"));
     let config = load(Flags { data: Some(data.clone()), ..flags() }).expect("valid");
     assert_eq!(config.log.dir, data);
-    let environment = vec![("CORDUROY_LIMITS_BATCH".into(), "\u{fffd}".into())];
+    let environment = BTreeMap::from([("CORDUROY_LIMITS_BATCH".into(), "\u{fffd}".into())]);
     let refusal = NodeConfig::load(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() });
     let refusal = refusal.expect_err("not UTF-8").to_string();
     assert_eq!(refusal, "limits.batch = ? (from CORDUROY_LIMITS_BATCH): is not valid UTF-8");
@@ -257,7 +259,7 @@ fn value_out_of_range_names_key_value_range_and_origin() {
     assert_eq!(refusal, "limits.batch = 16.0 MiB (in FILE): must be from 4.0 KiB to 8.0 MiB");
     let refusal = load_file("[limits]\nrecord = \"64MiB\"\n", flags()).expect_err("out of range");
     assert_eq!(refusal, "limits.record = 64.0 MiB (in FILE): must be from 1 B to 4.0 MiB");
-    let environment = vec![("CORDUROY_TIMING_HEARTBEAT".into(), "1us".into())];
+    let environment = BTreeMap::from([("CORDUROY_TIMING_HEARTBEAT".into(), "1us".into())]);
     let refusal = NodeConfig::load(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() })
         .expect_err("out of range");
     assert_eq!(refusal.to_string(), "timing.heartbeat = 1us (from CORDUROY_TIMING_HEARTBEAT): must be from 10ms to 5s");

@@ -26,7 +26,7 @@ impl Monitor {
         }
         if let Some(security) = &self.guard.keys {
             // A problem with the key file does not fail the check: the node continues with the key that it has loaded.
-            let (Ok(detail) | Err(detail)) = security.status(SystemTime::now());
+            let detail = security.status(SystemTime::now()).unwrap_or_else(|problem| problem.to_string());
             checks.push(new_check("cluster key", true, &detail));
         }
 

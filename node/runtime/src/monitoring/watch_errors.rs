@@ -47,7 +47,7 @@ struct Outage {
 }
 
 /// Checks for errors and publishes them until the node stops.
-pub(crate) async fn watch(monitor: Arc<Monitor>) -> Result<(), String> {
+pub(crate) async fn watch(monitor: Arc<Monitor>) {
     let mut watcher = Watcher::default();
     while !monitor.life.is_stopping() {
         let check = async {
@@ -60,12 +60,11 @@ pub(crate) async fn watch(monitor: Arc<Monitor>) -> Result<(), String> {
         };
         tokio::select! {
             () = check => {}
-            () = monitor.life.stopping() => return Ok(()),
+            () = monitor.life.stopping() => return,
         }
 
         let _ = timeout(CHECK_INTERVAL, monitor.life.stopping()).await;
     }
-    Ok(())
 }
 
 impl Watcher {

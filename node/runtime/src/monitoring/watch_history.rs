@@ -11,7 +11,7 @@ use tokio::time::timeout;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until the node stops.
-pub(crate) async fn watch(monitor: Arc<Monitor>) -> Result<(), String> {
+pub(crate) async fn watch(monitor: Arc<Monitor>) {
     let observations = &monitor.observations;
     let mut has_failed = false;
     loop {
@@ -29,7 +29,7 @@ pub(crate) async fn watch(monitor: Arc<Monitor>) -> Result<(), String> {
             has_failed = saved.is_err();
         }
         if is_last {
-            return Ok(());
+            return;
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     monitoring::{alerts::AlertKind, monitor::Monitor},
     node::signals::reload_signal,
-    security::keys::Security,
+    security::keys::{KeyProblem, Security},
     telemetry::catalog::CERTIFICATE_EXPIRES,
 };
 use corduroy_tls::ClusterKey;
@@ -35,7 +35,8 @@ pub(crate) async fn watch(monitor: Arc<Monitor>, security: Arc<Security>) -> Res
         expires.set(left.map_or_else(|late| -late.duration().as_secs_f64(), |left| left.as_secs_f64()));
 
         // A problem that lasts is reported once.
-        let problem = security.status(now).and(reload_certificate(&monitor, &security).await).err();
+        let status = security.status(now).and(reload_certificate(&monitor, &security).await);
+        let problem = status.err().map(|problem| problem.to_string());
         if let Some(text) = problem.clone().filter(|_| problem != reported) {
             tracing::warn!("{text}");
             monitor.alert(AlertKind::ClusterKey, "", text, 1);
@@ -52,10 +53,10 @@ pub(crate) async fn watch(monitor: Arc<Monitor>, security: Arc<Security>) -> Res
 }
 
 /// Reloads `tls.certificate`. If its files cannot be used, the node keeps its current certificate.
-async fn reload_certificate(monitor: &Monitor, security: &Security) -> Result<(), String> {
+async fn reload_certificate(monitor: &Monitor, security: &Security) -> Result<(), KeyProblem> {
     let Some(first) = monitor.life.config.security.certificate.clone() else { return Ok(()) };
-    let loaded = spawn_blocking(move || first.reload()).await.map_err(|panic| panic.to_string())?;
-    let certificate = loaded.map_err(|error| format!("tls.certificate cannot be updated: {error}"))?;
+    let loaded = spawn_blocking(move || first.reload()).await.map_err(KeyProblem::ReloadPanicked)?;
+    let certificate = loaded.map_err(KeyProblem::CertificateNotUpdated)?;
     if security.tls().set_certificate(&certificate) {
         tracing::info!("tls.certificate has changed and is in use");
     }

@@ -507,11 +507,11 @@ impl Node {
             servers.spawn(run_program_task(task, shared.clone()));
         }
 
-        spawn_fallible(&mut servers, watch_errors::watch(shared.monitor().clone()));
-        spawn_fallible(&mut servers, watch_history::watch(shared.monitor().clone()));
+        spawn_infallible(&mut servers, watch_errors::watch(shared.monitor().clone()));
+        spawn_infallible(&mut servers, watch_history::watch(shared.monitor().clone()));
         if let Some(security) = security {
             spawn_fallible(&mut servers, cluster_key::watch(shared.monitor().clone(), security));
-            spawn_fallible(&mut servers, audit_writer::write(shared.guard().clone(), actions));
+            spawn_infallible(&mut servers, audit_writer::write(shared.guard().clone(), actions));
             servers.spawn(keep_lease(shared.clone()).map(Ok));
         }
 
@@ -604,6 +604,12 @@ fn spawn_fallible<E: fmt::Display + 'static>(
     // Boxed, because the compiler limits how deep futures are nested.
     let task = Box::pin(task);
     tasks.spawn(async move { task.await.map_err(|error| StartError::Server(error.to_string())) });
+}
+
+/// Spawns a background task that cannot fail.
+fn spawn_infallible(tasks: &mut Tasks, task: impl Future<Output = ()> + Send + 'static) {
+    // Boxed, as in `spawn_fallible`.
+    tasks.spawn(Box::pin(task).map(Ok));
 }
 
 /// Runs a background task of the program until the node stops. Fails if the task returns before that.

@@ -13,6 +13,7 @@ use crate::{
 use corduroy_log::{NewTopic, testing::free_port};
 use futures::future::join_all;
 use std::{
+    collections::BTreeMap,
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -81,14 +82,14 @@ struct Settings {
     dir: TempDir,
     /// The fields of the only entry of `nodes`, except for its id.
     entry: String,
-    variables: Vec<(String, String)>,
+    variables: BTreeMap<String, String>,
 }
 
 impl Settings {
     fn new() -> Self {
         let entry = format!("peer = '{}'", address());
         let settings =
-            Settings { dir: tempfile::tempdir().expect("a temporary directory"), entry, variables: Vec::new() };
+            Settings { dir: tempfile::tempdir().expect("a temporary directory"), entry, variables: BTreeMap::new() };
         let data = settings.path("data");
         let small = [
             ("limits.segment", "1MiB"),
@@ -106,8 +107,7 @@ impl Settings {
     /// Sets the variable of a key. An empty value removes that of a flag.
     fn with(mut self, key: &str, value: impl ToString) -> Self {
         let name = format!("CORDUROY_{}", key.replace('.', "_").to_uppercase());
-        self.variables.retain(|(other, _)| *other != name);
-        self.variables.push((name, value.to_string()));
+        self.variables.insert(name, value.to_string());
         self
     }
 

@@ -41,7 +41,7 @@ struct ChainUpdate {
 }
 
 /// Writes the audit log until the node stops. Then it writes what is in the queue, and ends.
-pub(crate) async fn write(guard: Arc<Guard>, mut actions: mpsc::Receiver<AuditRecord>) -> Result<(), String> {
+pub(crate) async fn write(guard: Arc<Guard>, mut actions: mpsc::Receiver<AuditRecord>) {
     let mut end = None;
     let mut records = Vec::new();
     let mut refusals = interval(REFUSAL_INTERVAL);
@@ -49,7 +49,7 @@ pub(crate) async fn write(guard: Arc<Guard>, mut actions: mpsc::Receiver<AuditRe
     loop {
         tokio::select! {
             received = actions.recv_many(&mut records, MAX_BATCH) => if received == 0 {
-                return Ok(());
+                return;
             },
             _ = refusals.tick() => records = guard.audit.take_counted(),
             () = guard.life.stopping(), if !actions.is_closed() => {
@@ -63,7 +63,7 @@ pub(crate) async fn write(guard: Arc<Guard>, mut actions: mpsc::Receiver<AuditRe
             while let Err(error) = write_batch(&guard, &mut end, batch).await {
                 tracing::warn!(%error, "cannot write the audit log yet");
                 if guard.life.is_stopping() {
-                    return Ok(());
+                    return;
                 }
                 sleep(RETRY_PAUSE).await;
             }

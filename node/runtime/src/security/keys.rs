@@ -14,6 +14,7 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
     time::{Duration, SystemTime},
 };
+use tokio::task::JoinError;
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// The certificate of this node is replaced when it is this old. It is valid for 30 days.
@@ -35,7 +36,22 @@ struct KeyState {
     /// When the certificate of this node was made.
     renewed: SystemTime,
     /// Why the last update has failed.
-    problem: Option<String>,
+    problem: Option<Arc<KeyError>>,
+}
+
+/// A problem with the cluster key or with `tls.certificate`, which operators are told. The node keeps what it has loaded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeyProblem {
+    #[error("the cluster key cannot be updated: {0}")]
+    KeyNotUpdated(Arc<KeyError>),
+    #[error("the cluster key expires in {days} days: replace it with `{command}`")]
+    ExpiresSoon { days: u64, command: String },
+    #[error("the cluster key has expired: replace it with `{command}`")]
+    Expired { command: String },
+    #[error("tls.certificate cannot be updated: {0}")]
+    CertificateNotUpdated(KeyError),
+    #[error(transparent)]
+    ReloadPanicked(JoinError),
 }
 
 impl Security {
@@ -73,25 +89,23 @@ impl Security {
         let is_recent = now.duration_since(state.renewed).is_ok_and(|age| age < RENEW_AFTER);
         let renewed = if is_recent { Ok(()) } else { self.tls.set_key(&state.key).map(|()| state.renewed = now) };
 
-        state.problem = changed.and(renewed).err().map(|error| error.to_string());
+        state.problem = changed.and(renewed).err().map(Arc::new);
     }
 
     /// When the authority expires. An error says what is wrong with the cluster key, and what to do.
-    pub(crate) fn status(&self, now: SystemTime) -> Result<String, String> {
+    pub(crate) fn status(&self, now: SystemTime) -> Result<String, KeyProblem> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(problem) = &state.problem {
-            return Err(format!("the cluster key cannot be updated: {problem}"));
+            return Err(KeyProblem::KeyNotUpdated(problem.clone()));
         }
 
         let days = |left: Duration| left.as_secs() / DAY.as_secs();
-        let expires = match state.key.expires().duration_since(now) {
-            Ok(left) if left >= EXPIRY_WARNING => return Ok(format!("expires in {} days", days(left))),
-            Ok(left) => format!("expires in {} days", days(left)),
-            Err(_) => "has expired".to_owned(),
-        };
-
-        let rotate = format!("{} cluster rotate {}", program::name(), self.path.display());
-        Err(format!("the cluster key {expires}: replace it with `{rotate}`"))
+        let command = format!("{} cluster rotate {}", program::name(), self.path.display());
+        match state.key.expires().duration_since(now) {
+            Ok(left) if left >= EXPIRY_WARNING => Ok(format!("expires in {} days", days(left))),
+            Ok(left) => Err(KeyProblem::ExpiresSoon { days: days(left), command }),
+            Err(_) => Err(KeyProblem::Expired { command }),
+        }
     }
 }
 
@@ -154,7 +168,7 @@ pub(crate) mod tests {
             (Ok(ClusterKey::generate([8; 16])), "another cluster"),
         ] {
             security.update(unusable, now);
-            let problem = security.status(now).expect_err("not usable");
+            let problem = security.status(now).expect_err("not usable").to_string();
             assert!(problem.contains(why), "{problem}");
             assert_eq!(security.key().fingerprint(), key.fingerprint());
         }
@@ -168,9 +182,9 @@ pub(crate) mod tests {
         let security = security(&ClusterKey::generate_valid_for(CLUSTER, 20 * DAY));
         let now = SystemTime::now();
         assert!(security.status(now).is_ok());
-        let soon = security.status(now + 10 * DAY).expect_err("less than 14 days are left");
+        let soon = security.status(now + 10 * DAY).expect_err("less than 14 days are left").to_string();
         assert!(soon.contains("expires in ") && soon.contains("`corduroy cluster rotate cluster.key`"), "{soon}");
-        let late = security.status(now + 30 * DAY).expect_err("it has expired");
+        let late = security.status(now + 30 * DAY).expect_err("it has expired").to_string();
         assert!(late.contains("has expired"), "{late}");
     }
 

@@ -7,6 +7,7 @@ use corduroy_log::{NodeId, telemetry::Recorder};
 use metrics::Counter;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use std::{
+    collections::BTreeMap,
     sync::{Arc, OnceLock},
     time::Instant,
 };
@@ -105,8 +106,8 @@ pub struct Gauge {
     pub name: &'static str,
     /// Help text: what the gauge counts.
     pub help: &'static str,
-    /// Names and values of its labels. The node adds `node`.
-    pub labels: Vec<(&'static str, String)>,
+    /// The values of its labels, by name. The node adds `node`.
+    pub labels: BTreeMap<&'static str, String>,
     /// The current value.
     pub value: f64,
 }

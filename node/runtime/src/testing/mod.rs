@@ -27,7 +27,7 @@ mod simulation;
 #[doc(hidden)]
 pub use crate::engine::replica::idempotency::PastCommand;
 pub use rules::{Rules, Then};
-pub use sim::{ServiceSim, SimServices};
+pub use sim::{ServicePartitionId, ServiceSim, SimServices};
 #[doc(hidden)]
 pub use simulation::faults;
 pub use simulation::{End, Simulation, SimulationError, Workload};

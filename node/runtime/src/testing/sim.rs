@@ -12,7 +12,7 @@ use crate::{
 use corduroy_log::{
     Config, Consistency, Log, LogError, NodeId,
     backup::RestoreSource,
-    testing::{Sim as World, SimCluster, SimStartError},
+    testing::{RestoredCluster, Sim as World, SimCluster, SimStartError},
     world::TaskError,
 };
 use std::{
@@ -33,7 +33,20 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A partition of a service.
-type PartitionKey = (&'static str, u32);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ServicePartitionId {
+    /// Name of the service.
+    pub service: &'static str,
+    /// Number of the partition, from 0.
+    pub partition: u32,
+}
+
+/// Prints no field names, because one message lists all partitions of the cluster.
+impl fmt::Debug for ServicePartitionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&(self.service, self.partition), f)
+    }
+}
 
 /// How far a replica has applied its log, and the state that it has.
 #[derive(PartialEq)]
@@ -162,7 +175,7 @@ impl ServiceSim {
         let empty = self.stopped_cluster(1, Arc::new(services), |_| {});
         empty.cluster.import_backup(1, backup).unwrap_or_else(|error| fail(&error));
         let restored = empty.cluster.restore(1, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
-        let (logs, summary) = restored.unwrap_or_else(|error| fail(&error));
+        let RestoredCluster { cluster: logs, summary } = restored.unwrap_or_else(|error| fail(&error));
 
         // Set the clocks forward to the time of the backup.
         let offset = summary.as_of.unwrap_or_default().0 as i64 - self.0.env(1).clock.now().0 as i64;
@@ -434,7 +447,7 @@ impl SimServices {
     ///
     /// # Panics
     /// The cluster is not idle within a virtual minute, or the states of two replicas differ although all have one state version.
-    pub async fn rest(&self) -> BTreeMap<PartitionKey, u64> {
+    pub async fn rest(&self) -> BTreeMap<ServicePartitionId, u64> {
         let sim = self.cluster.sim();
         let deadline = sim.elapsed() + TIMEOUT;
         let mut before = None;
@@ -457,7 +470,7 @@ impl SimServices {
     }
 
     /// The state hash of a partition. Panics if its replicas differ although all have one state version.
-    fn common_hash(&self, partition: &PartitionKey, replicas: &[ReplicaHash]) -> u64 {
+    fn common_hash(&self, partition: &ServicePartitionId, replicas: &[ReplicaHash]) -> u64 {
         let hash = replicas.first().map_or(0, |replica| replica.hash);
         let are_equal = replicas.iter().all(|replica| replica.hash == hash);
         let is_updating = replicas.windows(2).any(|pair| pair[0].state_version != pair[1].state_version);
@@ -471,19 +484,19 @@ impl SimServices {
 
     /// The commands that each partition on a node remembers, to recognize repetitions.
     #[doc(hidden)]
-    pub fn stored_commands(&self, node: NodeId) -> BTreeMap<PartitionKey, super::StoredCommands> {
+    pub fn stored_commands(&self, node: NodeId) -> BTreeMap<ServicePartitionId, super::StoredCommands> {
         let Some(registry) = self.registry(node) else { return BTreeMap::new() };
         let mut all = BTreeMap::new();
         for host in registry.hosts() {
-            all.extend(
-                host.stored_commands().into_iter().map(|(partition, commands)| ((host.name(), partition), commands)),
-            );
+            for (partition, commands) in host.stored_commands() {
+                all.insert(ServicePartitionId { service: host.name(), partition }, commands);
+            }
         }
         all
     }
 
     /// The replicas of every partition on the running nodes.
-    fn states(&self) -> BTreeMap<PartitionKey, Vec<ReplicaHash>> {
+    fn states(&self) -> BTreeMap<ServicePartitionId, Vec<ReplicaHash>> {
         let mut states: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for node in self.cluster.running() {
             let Some(registry) = self.registry(node) else { continue };
@@ -491,7 +504,8 @@ impl SimServices {
                 let state_version = host.build().state_version;
                 for state in host.state_hashes() {
                     let replica = ReplicaHash { node, end: state.end, hash: state.hash, state_version };
-                    states.entry((host.name(), state.partition)).or_default().push(replica);
+                    let id = ServicePartitionId { service: host.name(), partition: state.partition };
+                    states.entry(id).or_default().push(replica);
                 }
             }
         }

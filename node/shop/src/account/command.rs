@@ -29,7 +29,7 @@ impl From<Command> for Request {
         match command {
             Command::Show { customer } => Request::get("/accounts").at(customer),
             Command::Events { customer, after } => {
-                Request::get("/accounts").at(customer).at("events").query([("after", after.map(|seq| seq.to_string()))])
+                Request::get("/accounts").at(customer).at("events").query("after", after.map(|seq| seq.to_string()))
             }
         }
     }

@@ -77,7 +77,7 @@ impl From<Command> for Request {
             }
             Command::List { live, name } => {
                 let path = if live { "/campaign-events/live" } else { "/campaign-events" };
-                Request::get(path).query([("name", name)])
+                Request::get(path).query("name", name)
             }
             Command::Show { campaign } => Request::get("/campaign-events").at(campaign),
             Command::Events { campaign } => Request::get("/campaign-events").at(campaign).at("events"),

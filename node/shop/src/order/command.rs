@@ -103,7 +103,7 @@ impl From<Command> for Request {
                 Request::post("/orders/deliver-next").hint("no-undelivered-order", "`shop order create` creates one")
             }
             Command::List { customer, status } => {
-                Request::get("/orders").query([("customer", customer), ("status", status)])
+                Request::get("/orders").query("customer", customer).query("status", status)
             }
             Command::Show { order } => Request::get("/orders/detail").at(order),
         }

@@ -29,7 +29,7 @@ pub(crate) enum Command {
 impl From<Command> for Request {
     fn from(command: Command) -> Self {
         match command {
-            Command::List { state, older } => Request::get("/sagas").query([("state", state), ("older", older)]),
+            Command::List { state, older } => Request::get("/sagas").query("state", state).query("older", older),
             Command::Show { order } => Request::get("/sagas").at(order),
         }
     }

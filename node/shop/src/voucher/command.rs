@@ -47,11 +47,9 @@ impl From<Command> for Request {
         match command {
             Command::List { customer, order, redeemed } => Request::get("/vouchers")
                 .columns(&["code", "customerId", "orderId", "kind", "value", "redeemed"])
-                .query([
-                    ("customer", customer),
-                    ("order", order),
-                    ("redeemed", redeemed.map(|redeemed| redeemed.to_string())),
-                ]),
+                .query("customer", customer)
+                .query("order", order)
+                .query("redeemed", redeemed.map(|redeemed| redeemed.to_string())),
             Command::Show { code } => Request::get("/vouchers").at(code),
             Command::Redeem { code, customer, order } => {
                 let body = json!({ "customerId": customer, "orderId": order });

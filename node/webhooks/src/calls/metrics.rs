@@ -11,7 +11,7 @@ use corduroy_log::{
 };
 use corduroy_runtime::{ConsumerOffset, Gauge, calls::Services, service::Contract as _};
 use metrics::{Counter, Histogram};
-use std::time::Instant;
+use std::{collections::BTreeMap, time::Instant};
 
 /// Metrics of the calls that this node makes.
 pub(crate) struct CallMetrics {
@@ -51,7 +51,7 @@ pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
     let gauge = |Backlog { subscription, calls }| Gauge {
         name,
         help,
-        labels: vec![("subscription", subscription.id)],
+        labels: BTreeMap::from([("subscription", subscription.id)]),
         value: calls.len() as f64,
     };
     backlogs(&services).await.unwrap_or_default().into_iter().map(gauge).collect()

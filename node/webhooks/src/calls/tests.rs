@@ -359,7 +359,7 @@ fn webhook_goes_back_to_the_end_of_a_restored_topic() {
         old.logs().back_up(9).await.expect("the cluster runs");
         (1..=3).for_each(|node| old.kill(node));
         let restored = old.logs().restore(9, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
-        let new = old.start_restored(restored.expect("the backup is complete").0).await;
+        let new = old.start_restored(restored.expect("the backup is complete").cluster).await;
         new.logs().resume_cluster().await;
         for _ in 0..4 {
             append(&new, "new").await;

@@ -1,5 +1,9 @@
 //! Signs requests and sends them over HTTP.
-use super::{WebhookRequest, WebhookResponse, target, tls};
+use super::{
+    WebhookRequest, WebhookResponse,
+    target::{self, TargetError},
+    tls,
+};
 use crate::{config::WebhookConfig, proto::Outcome, signature};
 use axum::http::{HeaderMap, Request, StatusCode, Uri, header};
 use bytes::Bytes;
@@ -9,7 +13,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{
-        Client,
+        self, Client,
         connect::{HttpConnector, dns::Name},
     },
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -46,6 +50,20 @@ pub(crate) struct HttpTransport {
 /// Opens a connection for a URL.
 type Connector = BoxCloneSyncService<Uri, TokioIo<TcpStream>, BoxError>;
 
+/// Why a call has no response.
+#[derive(Debug, thiserror::Error)]
+enum TransportError {
+    #[error(transparent)]
+    Target(#[from] TargetError),
+    #[error("secret {0} is not in webhook.secrets of this node")]
+    UnknownSecret(String),
+    #[error(transparent)]
+    InvalidRequest(axum::http::Error),
+    /// Shows the innermost cause, because the client's own message only names the step that has failed.
+    #[error("{}", root_cause(.0))]
+    Connection(legacy::Error),
+}
+
 impl HttpTransport {
     pub(crate) fn new(config: WebhookConfig, services: Services) -> Self {
         HttpTransport { client: OnceLock::new(), config, services }
@@ -73,14 +91,14 @@ impl HttpTransport {
         let failed = |result: String| WebhookResponse { outcome: Outcome::Failed, result, retry_after: Duration::ZERO };
         match timeout(limit, self.call(request)).await {
             Ok(Ok(response)) => response,
-            Ok(Err(why)) => failed(why),
+            Ok(Err(error)) => failed(error.to_string()),
             Err(_) => failed(format!("no answer within {limit:?}")),
         }
     }
 
-    async fn call(&self, request: WebhookRequest) -> Result<WebhookResponse, String> {
+    async fn call(&self, request: WebhookRequest) -> Result<WebhookResponse, TransportError> {
         let WebhookRequest { url, id, timestamp, secrets, content_type, traceparent, body } = request;
-        let uri = target::check(&url, &self.config.targets, self.config.loopback).map_err(|error| error.to_string())?;
+        let uri = target::check(&url, &self.config.targets, self.config.loopback)?;
 
         let mut request = Request::post(uri)
             .header(header::CONTENT_TYPE, content_type)
@@ -93,9 +111,9 @@ impl HttpTransport {
         if !secrets.is_empty() {
             request = request.header(signature::SIGNATURE, self.sign(&secrets, &id, timestamp, &body)?);
         }
-        let request = request.body(Full::from(body)).map_err(|error| error.to_string())?;
+        let request = request.body(Full::from(body)).map_err(TransportError::InvalidRequest)?;
 
-        let answer = self.client().request(request).await.map_err(|error| root_cause(&error))?;
+        let answer = self.client().request(request).await.map_err(TransportError::Connection)?;
         let (parts, rest) = answer.into_parts();
         // Only the status matters. The body is read in the background and ignored.
         drop(tokio::spawn(timeout(BODY_TIMEOUT, Limited::new(rest, MAX_BODY).collect())));
@@ -103,11 +121,11 @@ impl HttpTransport {
     }
 
     /// The signatures of a request, one for each named secret, separated by spaces.
-    fn sign(&self, secrets: &[String], id: &str, timestamp: u64, body: &[u8]) -> Result<String, String> {
+    fn sign(&self, secrets: &[String], id: &str, timestamp: u64, body: &[u8]) -> Result<String, TransportError> {
         let mut signatures = Vec::new();
         for name in secrets {
             let secret = self.config.secrets.get(name);
-            let secret = secret.ok_or_else(|| format!("secret {name} is not in webhook.secrets of this node"))?;
+            let secret = secret.ok_or_else(|| TransportError::UnknownSecret(name.clone()))?;
             signatures.push(secret.sign(id, timestamp, body));
         }
         Ok(signatures.join(" "))

@@ -14,6 +14,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 /// Time limit for a request with all its retries.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// Converts names and values to headers. A name may occur more than once.
+fn header_map(headers: &[(&str, &str)]) -> Result<http::HeaderMap, String> {
+    let mut map = http::HeaderMap::new();
+    for &(name, value) in headers {
+        let name = http::HeaderName::try_from(name).map_err(|error| error.to_string())?;
+        let value = http::HeaderValue::try_from(value).map_err(|error| error.to_string())?;
+        map.append(name, value);
+    }
+    Ok(map)
+}
+
 /// HTTP client for the nodes of a cluster. Each request names its node, from 0; numbers beyond the last node wrap
 /// around. Clones share connections.
 #[derive(Clone)]
@@ -79,6 +90,7 @@ impl HttpClient {
         headers: &[(&str, &str)],
         body: Option<String>,
     ) -> Result<HttpResponse, String> {
+        let headers = header_map(headers)?;
         let request = HttpRequest { method, path, headers, body: body.map(Bytes::from), ..HttpRequest::default() };
         self.client.send_once(node, &request, REQUEST_TIMEOUT).await.map_err(|error| error.to_string())
     }
@@ -92,6 +104,7 @@ impl HttpClient {
         headers: &[(&str, &str)],
         body: Option<Bytes>,
     ) -> Result<http::Response<Body>, String> {
+        let headers = header_map(headers)?;
         self.client
             .open(node, &HttpRequest { method, path, headers, body, ..HttpRequest::default() })
             .await

@@ -31,8 +31,9 @@ async fn strangers_are_refused_and_audited_at_every_port() {
     for node in &mut cluster.nodes {
         // Secrets must not be in log lines for debugging, either.
         let level = "info,openraft=error,corduroy_runtime=debug,corduroy_log=debug";
-        node.environment =
-            vec![("CORDUROY_LOG_LEVEL".into(), level.into()), ("CORDUROY_AUTOMATION_ENABLED".into(), "true".into())];
+        node.environment = [("CORDUROY_LOG_LEVEL", level), ("CORDUROY_AUTOMATION_ENABLED", "true")]
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
     }
     let mut run = Run::start(cluster, 2).await;
     let tokens = Tokens::create(&run.cluster).await;

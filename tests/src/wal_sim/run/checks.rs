@@ -6,7 +6,7 @@ use super::{
 };
 use corduroy_log::{
     PartitionId,
-    testing::{DiskCall, DiskError},
+    testing::{DiskCall, DiskError, DiskFailure},
     wal::Wal,
 };
 use futures::FutureExt as _;
@@ -157,7 +157,7 @@ impl<T: FnMut(&str)> Run<T> {
 
     /// Checks that a node halts after a failed write or sync.
     pub(super) fn check_halted_after_failure(&self) -> Result<(), Stop> {
-        let deadly = |(call, error): &(DiskCall, DiskError)| {
+        let deadly = |DiskFailure { call, error }: &DiskFailure| {
             let write = matches!(call, DiskCall::Write | DiskCall::SyncData | DiskCall::SyncDir | DiskCall::SyncAll);
             write && *error != DiskError::Full
         };

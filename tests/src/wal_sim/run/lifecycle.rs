@@ -94,7 +94,7 @@ impl<T: FnMut(&str)> Run<T> {
         self.failed = false;
         let failures = self.sim.disk_failures(NODE);
         self.tally.full +=
-            failures[self.failures..].iter().filter(|(_, error)| *error == DiskError::Full).count() as u64;
+            failures[self.failures..].iter().filter(|failure| failure.error == DiskError::Full).count() as u64;
         self.failures = failures.len();
     }
 

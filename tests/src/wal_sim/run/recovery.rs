@@ -11,11 +11,11 @@ use super::{
 };
 use corduroy_log::{
     Halt, OpenError,
-    testing::DiskImage,
+    testing::{DiskImage, ImageFile},
     wal::{Identity, Wal, WalOptions},
     world::Disk,
 };
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 /// Opens a data directory as a node does: identity, WAL, then the `joined` flag. The lock may be dropped because no
 /// other process opens the directory. Returns the identity as found on disk.
@@ -36,7 +36,7 @@ fn is_damage(error: &OpenError) -> bool {
 
 /// Whether two disks are equal, ignoring the copies of `but`.
 fn equal(one: &DiskImage, other: &DiskImage, but: Option<MetadataFile>) -> bool {
-    let counts = |(path, _): &(&Path, &[u8])| but.is_none_or(|file| !file.owns(path));
+    let counts = |file: &ImageFile<'_>| but.is_none_or(|ignored| !ignored.owns(file.path));
     one.files().filter(counts).eq(other.files().filter(counts))
 }
 

@@ -1,11 +1,12 @@
 //! Reads records in chunks, as soon as they are available.
 use crate::{
     exit::Failure,
-    records::{self, InputRecord},
+    records::{self, InputRecord, InvalidRecord},
 };
 use bytes::Bytes;
 use corduroy_client::NewRecord;
 use std::{
+    fmt,
     fs::File,
     io::{self, BufRead, BufReader, Read},
     path::Path,
@@ -31,19 +32,44 @@ pub(super) enum InputFormat {
 
 impl InputFormat {
     /// Parses a line. The record has a partition only if `partitions` is given, and must then go to that partition.
-    fn record(self, line: Bytes, partitions: Option<u32>) -> Result<InputRecord, String> {
+    fn record(self, line: Bytes, partitions: Option<u32>) -> Result<InputRecord, LineError> {
         if self == InputFormat::Lines {
             return Ok(InputRecord { record: NewRecord::new(line), partition: None });
         }
 
-        let parsed = records::parse(&line).map_err(|error| format!("is not a record in JSON: {error}"))?;
+        let parsed = records::parse(&line).map_err(LineError::NotARecord)?;
         match partitions {
             None => Ok(InputRecord { partition: None, ..parsed }),
             Some(count) if parsed.partition.is_some_and(|partition| partition < count) => Ok(parsed),
-            Some(count) => Err(format!("names no partition of the topic, which has {count}")),
+            Some(count) => Err(LineError::NoPartition { count }),
         }
     }
 }
+
+/// Why a line of the input cannot be appended. The text continues the sentence "line 7 ...".
+#[derive(Debug)]
+enum LineError {
+    Unreadable(io::Error),
+    TooLong,
+    NotARecord(InvalidRecord),
+    /// The line names none of the `count` partitions of the topic.
+    NoPartition {
+        count: u32,
+    },
+}
+
+impl fmt::Display for LineError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreadable(error) => write!(f, "cannot be read: {error}"),
+            Self::TooLong => write!(f, "is longer than {} MiB", MAX_LINE >> 20),
+            Self::NotARecord(error) => write!(f, "is not a record in JSON: {error}"),
+            Self::NoPartition { count } => write!(f, "names no partition of the topic, which has {count}"),
+        }
+    }
+}
+
+impl std::error::Error for LineError {}
 
 /// The records of some consecutive lines.
 #[derive(Debug, PartialEq, Eq)]
@@ -98,14 +124,13 @@ pub(super) fn read(
     receiver
 }
 
-/// Adds the records of the next lines, at least one. Returns whether more lines may follow. An error continues the
-/// sentence "line 7 ...".
+/// Adds the records of the next lines, at least one. Returns whether more lines may follow.
 fn fill(
     records: &mut Vec<InputRecord>,
     input: &mut BufReader<impl Read>,
     format: InputFormat,
     partitions: Option<u32>,
-) -> Result<bool, String> {
+) -> Result<bool, LineError> {
     let mut bytes = 0;
     while let Some(line) = next_line(input)? {
         // Editors leave an empty last line.
@@ -123,10 +148,10 @@ fn fill(
 }
 
 /// The next line without its line end. `None` at the end of the input.
-fn next_line(input: &mut BufReader<impl Read>) -> Result<Option<Bytes>, String> {
+fn next_line(input: &mut BufReader<impl Read>) -> Result<Option<Bytes>, LineError> {
     let mut line = Vec::new();
     let read = input.take(MAX_LINE).read_until(b'\n', &mut line);
-    let read = read.map_err(|error| format!("cannot be read: {error}"))?;
+    let read = read.map_err(LineError::Unreadable)?;
     if read == 0 {
         return Ok(None);
     }
@@ -137,7 +162,7 @@ fn next_line(input: &mut BufReader<impl Read>) -> Result<Option<Bytes>, String> 
             line.pop();
         }
     } else if read as u64 == MAX_LINE {
-        return Err(format!("is longer than {} MiB", MAX_LINE >> 20));
+        return Err(LineError::TooLong);
     }
     Ok(Some(Bytes::from(line)))
 }

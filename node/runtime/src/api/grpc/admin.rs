@@ -53,7 +53,7 @@ impl AdminApi {
 
     /// Checks rules, and replaces roles by their rules.
     fn rules(&self, texts: &[String]) -> Result<Vec<String>, Status> {
-        Rules::parse(texts).map(|rules| rules.texts()).map_err(|why| self.invalid(why))
+        Rules::parse(texts).map(|rules| rules.texts()).map_err(|error| self.status(&error))
     }
 
     fn no_access(&self, name: &str) -> Status {
@@ -314,7 +314,7 @@ impl admin_server::Admin for AdminApi {
         request: Request<v1::CreateAccessRequest>,
     ) -> Result<Response<v1::CreateAccessResponse>, Status> {
         let (caller, v1::CreateAccessRequest { name, rules, valid_seconds }) = Caller::split(&self.shared, request)?;
-        check_new_name(&name).map_err(|why| self.invalid(why))?;
+        check_new_name(&name).map_err(|error| self.status(&error))?;
         let rules = self.rules(&rules)?;
         caller.record(format!("create access {name}: {}", rules.join(", "))).await?;
 
@@ -333,7 +333,7 @@ impl admin_server::Admin for AdminApi {
     ) -> Result<Response<v1::CreateAccessResponse>, Status> {
         let (caller, v1::RenewAccessRequest { name, valid_seconds, overlap_seconds }) =
             Caller::split(&self.shared, request)?;
-        check_new_name(&name).map_err(|why| self.invalid(why))?;
+        check_new_name(&name).map_err(|error| self.status(&error))?;
         caller.record_urgent(format!("renew access {name}: overlap of {overlap_seconds} s")).await?;
 
         let log = self.log()?;

@@ -163,7 +163,7 @@ fn parse_record(index: usize, text: &RawValue) -> Result<AddressedRecord, Proble
 
     let json = parse_json::<NewRecordJson>(text.get().as_bytes()).map_err(|problem| malformed(problem.detail()))?;
     let partition = json.partition;
-    let record = NewRecord::try_from(json).map_err(|why| malformed(&why))?;
+    let record = NewRecord::try_from(json).map_err(|error| malformed(&error.to_string()))?;
     Ok(AddressedRecord { partition, record })
 }
 

@@ -9,7 +9,7 @@ mod record;
 mod sse;
 
 pub use self::{
-    record::{HeaderJson, NewRecordJson, RecordContent, traceparent_of},
+    record::{HeaderJson, NewRecordJson, RecordContent, RecordFieldError, traceparent_of},
     sse::{check_not_lost, check_not_past_end, ends, of_topic},
 };
 pub(crate) use self::{

@@ -205,13 +205,42 @@ struct NewHeader {
     null_value: bool,
 }
 
-impl TryFrom<NewRecordJson> for NewRecord {
-    type Error = String;
+/// Why the fields of a [`NewRecordJson`] are not a record.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecordFieldError {
+    /// The record has none of `value`, `valueBase64` and `nullValue`.
+    #[error(r#"missing field `value`; a null value is "nullValue":true"#)]
+    MissingValue,
+    /// The record has a decoded event instead of a value.
+    #[error("this is a decoded event: print it with --raw to append it")]
+    DecodedEvent,
+    /// The header with this name has none of `value`, `valueBase64` and `nullValue`.
+    #[error("header {0:?} has no value, and no `nullValue`")]
+    MissingHeaderValue(String),
+    /// The record or a header has a value, and is also marked as null.
+    #[error("both a value and `nullValue` are present")]
+    ValueAndNull,
+    /// This field, `key` or `value`, is present both as text and in base64.
+    #[error("both `{0}` and `{0}Base64` are present")]
+    TextAndBase64(&'static str),
+    /// A field in base64 cannot be decoded.
+    #[error("invalid `{field}Base64`: {reason}")]
+    InvalidBase64 {
+        /// `key` or `value`.
+        field: &'static str,
+        /// The message of the decoder.
+        reason: String,
+    },
+}
 
-    fn try_from(json: NewRecordJson) -> Result<Self, String> {
+impl TryFrom<NewRecordJson> for NewRecord {
+    type Error = RecordFieldError;
+
+    fn try_from(json: NewRecordJson) -> Result<Self, RecordFieldError> {
         let missing = match json.event {
-            Some(_) => "this is a decoded event: print it with --raw to append it",
-            None => r#"missing field `value`; a null value is "nullValue":true"#,
+            Some(_) => RecordFieldError::DecodedEvent,
+            None => RecordFieldError::MissingValue,
         };
         Ok(NewRecord {
             key: parse_bytes("key", json.key, json.key_base64)?,
@@ -223,28 +252,32 @@ impl TryFrom<NewRecordJson> for NewRecord {
     }
 }
 
-fn parse_header(header: NewHeader) -> Result<Header, String> {
+fn parse_header(header: NewHeader) -> Result<Header, RecordFieldError> {
     let value = parse_value(header.value, header.value_base64, header.null_value)?;
-    let value = value.ok_or_else(|| format!("header {:?} has no value, and no `nullValue`", header.name))?;
+    let Some(value) = value else { return Err(RecordFieldError::MissingHeaderValue(header.name)) };
     Ok(Header { name: header.name, value, null_value: header.null_value })
 }
 
 /// The bytes of a value. A null value has no bytes. `None`: the value is missing.
-fn parse_value(text: Option<String>, base64: Option<String>, is_null: bool) -> Result<Option<Bytes>, String> {
+fn parse_value(text: Option<String>, base64: Option<String>, is_null: bool) -> Result<Option<Bytes>, RecordFieldError> {
     match parse_bytes("value", text, base64)? {
-        Some(_) if is_null => Err("both a value and `nullValue` are present".into()),
+        Some(_) if is_null => Err(RecordFieldError::ValueAndNull),
         value => Ok(value.or(is_null.then(Bytes::new))),
     }
 }
 
 /// Bytes as text, or in base64. `None` if both fields are missing.
-fn parse_bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, String> {
+fn parse_bytes(
+    field: &'static str,
+    text: Option<String>,
+    base64: Option<String>,
+) -> Result<Option<Bytes>, RecordFieldError> {
     match (text, base64) {
         (text, None) => Ok(text.map(Bytes::from)),
         (None, Some(base64)) => match STANDARD.decode(base64) {
             Ok(value) => Ok(Some(Bytes::from(value))),
-            Err(error) => Err(format!("invalid `{name}Base64`: {error}")),
+            Err(error) => Err(RecordFieldError::InvalidBase64 { field, reason: error.to_string() }),
         },
-        (Some(_), Some(_)) => Err(format!("both `{name}` and `{name}Base64` are present")),
+        (Some(_), Some(_)) => Err(RecordFieldError::TextAndBase64(field)),
     }
 }

@@ -322,7 +322,7 @@ impl<'a> Steps<'a> {
 
             from = batches.last().map_or(u64::MAX, |last| last.index + 1);
             for stored in batches.into_iter().take_while(|stored| stored.index < self.indexes.end) {
-                if !visit(decode(&service, self.partition, stored, start_offset).map_err(decode_error)?) {
+                if !visit(decode(&service, self.partition, stored, start_offset)?) {
                     return Ok(());
                 }
             }
@@ -336,9 +336,9 @@ impl<'a> Steps<'a> {
 }
 
 /// Decodes a batch. One whose events are before `start` has no steps: a retention has deleted it.
-fn decode(service: &Arc<str>, partition: u32, stored: pb::StoredBatch, start: Offset) -> Result<StepBatch, String> {
-    let batch = Batch::verify(stored.bytes, stored.crc).map_err(|error| error.to_string())?;
-    let effects = pb::Effects::decode(batch.effects()).map_err(|error| error.to_string())?;
+fn decode(service: &Arc<str>, partition: u32, stored: pb::StoredBatch, start: Offset) -> Result<StepBatch, LogError> {
+    let batch = Batch::verify(stored.bytes, stored.crc).map_err(decode_error)?;
+    let effects = pb::Effects::decode(batch.effects()).map_err(decode_error)?;
     let pb::Effects { steps, end, mut next_timer, mut next_letter, .. } = effects;
 
     let index = stored.index;
@@ -347,7 +347,7 @@ fn decode(service: &Arc<str>, partition: u32, stored: pb::StoredBatch, start: Of
     let header = Header { index, time, next_ids };
 
     let base = end.saturating_sub(batch.records().into());
-    let mut events = batch.decode(base).map_err(|error| error.to_string())?.into_iter();
+    let mut events = batch.decode(base).map_err(decode_error)?.into_iter();
     let term = batch.term().unwrap_or_default();
     let next = |id: &mut u64| std::mem::replace(id, *id + 1);
     let step = |(number, mut content): (u32, pb::Step)| {

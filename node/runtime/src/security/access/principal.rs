@@ -5,7 +5,7 @@
 //! the cluster key, the secret file that all nodes share, needs no grant and may do everything.
 use super::{AccessLease, CLUSTER_KEY, MAP_DELAY, NotSignedIn, Right, Rules};
 use crate::{program, security::keys::Security};
-use corduroy_log::{AccessGrant, Log, ProducerId, Timestamp, check_name, world};
+use corduroy_log::{AccessGrant, Log, LogError, ProducerId, Timestamp, check_name, world};
 use corduroy_tls::Token;
 use std::{sync::Arc, time::Duration};
 
@@ -49,18 +49,18 @@ pub struct AccessDenied {
 /// Checks the name of a new principal.
 ///
 /// # Errors
-/// A text for people that says which names are valid.
-pub(crate) fn check_new_name(name: &str) -> Result<(), String> {
+/// [`LogError::Invalid`], which says which names are valid.
+pub(crate) fn check_new_name(name: &str) -> Result<(), LogError> {
     if name == CLUSTER_KEY {
-        return Err(format!("the name {name:?} is reserved: choose another one"));
+        return Err(LogError::Invalid(format!("the name {name:?} is reserved: choose another one")));
     }
 
     let short = &name[..name.floor_char_boundary(63)];
     check_name(name).map_err(|_| {
-        format!(
+        LogError::Invalid(format!(
             "invalid name {short:?}: expected up to 63 of a-z, 0-9, '.', '_' and '-', beginning with a letter or a \
              digit"
-        )
+        ))
     })
 }
 
@@ -349,7 +349,7 @@ mod tests {
             ("", "invalid name"),
             (long.as_str(), "invalid name"),
         ] {
-            let refusal = check_new_name(name).expect_err("invalid");
+            let refusal = check_new_name(name).expect_err("invalid").to_string();
             assert!(refusal.contains(why) && refusal.len() < 250, "{refusal}");
         }
         assert_eq!(check_new_name("node-exporter"), Ok(()));

@@ -1,6 +1,6 @@
 //! Rights, rules and roles. A right is what a request needs. A rule, such as `read:orders`, gives rights to a principal (a named
 //! client). A role is a short name for several rules. This module does no I/O.
-use corduroy_log::{TOPIC_NAME_BYTES, check_topic_name};
+use corduroy_log::{LogError, TOPIC_NAME_BYTES, check_topic_name};
 use std::{collections::BTreeSet, fmt};
 
 /// Bytes of an invalid rule that an error quotes. Texts in requests can have megabytes.
@@ -111,12 +111,12 @@ impl Rules {
     /// Parses rules. A role stands for its rules: `admin`, `operator`, `writer`, `reader` or `metrics`.
     ///
     /// # Errors
-    /// A text for people that names the invalid rule and the valid ones, or asks for a rule if there is none.
-    pub(crate) fn parse(texts: &[String]) -> Result<Self, String> {
+    /// [`LogError::Invalid`], which names the invalid rule and the valid ones, or asks for a rule if there is none.
+    pub(crate) fn parse(texts: &[String]) -> Result<Self, LogError> {
         const VALID: &str = "read:NAME or write:NAME (a topic or a service, such as orders, order* or *), \
                              cursor:NAME, metrics, operate, admin, or a role (admin, operator, writer, reader, metrics)";
         if texts.is_empty() {
-            return Err(format!("no rule is given: expected {VALID}"));
+            return Err(LogError::Invalid(format!("no rule is given: expected {VALID}")));
         }
 
         let mut rules = BTreeSet::new();
@@ -127,7 +127,7 @@ impl Rules {
                 rules.insert(text.clone());
             } else {
                 let short = &text[..text.floor_char_boundary(QUOTED_BYTES)];
-                return Err(format!("invalid rule {short:?}: expected {VALID}"));
+                return Err(LogError::Invalid(format!("invalid rule {short:?}: expected {VALID}")));
             }
         }
         Ok(Rules(rules))
@@ -181,7 +181,7 @@ mod tests {
         parse(texts).expect("valid rules")
     }
 
-    fn parse(texts: &[&str]) -> Result<Rules, String> {
+    fn parse(texts: &[&str]) -> Result<Rules, LogError> {
         Rules::parse(&texts.iter().map(|text| String::from(*text)).collect::<Vec<_>>())
     }
 
@@ -242,12 +242,12 @@ mod tests {
             " metrics",
         ];
         for rule in invalid {
-            let refused = parse(&["metrics", rule]).expect_err(rule);
+            let refused = parse(&["metrics", rule]).expect_err(rule).to_string();
             let begin = format!("invalid rule {rule:?}: expected read:NAME or write:NAME (");
             assert!(refused.starts_with(&begin) && refused.contains("operate, admin, or a role"), "{refused}");
             assert_eq!(Rules::stored(&[rule.to_owned()]), Rules::default(), "it must allow nothing");
         }
-        assert!(parse(&[]).expect_err("no rule").starts_with("no rule is given: expected read:NAME"));
-        assert!(parse(&[&"ä".repeat(1 << 20)]).expect_err("too long").len() < 400);
+        assert!(parse(&[]).expect_err("no rule").to_string().starts_with("no rule is given: expected read:NAME"));
+        assert!(parse(&[&"ä".repeat(1 << 20)]).expect_err("too long").to_string().len() < 400);
     }
 }

@@ -248,11 +248,14 @@ impl<O: Clone + Send + Sync + 'static> Simulator for Driven<O> {
             ("an effect cannot be simulated", history.broken_effect.take()),
             ("a node has halted (after DIVERGED, give the events to `Rules`)", halt),
             ("an input has become a dead letter", letter),
-            ("the run cannot go on", ended.as_ref().err().cloned()),
+            ("the run cannot go on", ended.as_ref().err().map(ToString::to_string)),
         ];
         let violated = built_in.into_iter().find_map(|(name, why)| Some((name, why?))).or_else(|| {
             let end = history.end(lock(&outside).clone());
-            invariants.iter().find_map(|(name, check)| Some((name.as_str(), quietly(|| check(&end)).err()?)))
+            invariants.iter().find_map(|(name, check)| {
+                let panic = quietly(|| check(&end)).err()?;
+                Some((name.as_str(), panic.to_string()))
+            })
         });
 
         let events = std::mem::take(&mut history.timeline);
@@ -306,8 +309,17 @@ fn identity(invariant: &str, why: &str) -> String {
     format!("{invariant} {}", why.rsplit_once(AT).map_or("", |(_, place)| place))
 }
 
+/// A panic that [`quietly`] has caught.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}{place}")]
+struct CaughtPanic {
+    message: String,
+    /// [`AT`] and the place in the code. Empty if the place is unknown.
+    place: String,
+}
+
 /// Returns the message and the place of a panic instead of printing it: a failure is repeated many times while it shrinks.
-fn quietly<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+fn quietly<T>(work: impl FnOnce() -> T) -> Result<T, CaughtPanic> {
     thread_local!(static IS_QUIET: Cell<bool> = const { Cell::new(false) });
     thread_local!(static PLACE: Cell<Option<String>> = const { Cell::new(None) });
     static HOOK: Once = Once::new();
@@ -326,5 +338,5 @@ fn quietly<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     IS_QUIET.set(true);
     let result = panic::catch_unwind(AssertUnwindSafe(work));
     IS_QUIET.set(false);
-    result.map_err(|panic| panic_message(&*panic) + &PLACE.take().unwrap_or_default())
+    result.map_err(|panic| CaughtPanic { message: panic_message(&*panic), place: PLACE.take().unwrap_or_default() })
 }

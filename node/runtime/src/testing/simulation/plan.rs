@@ -11,7 +11,7 @@ use crate::{
         faults::{Fault, FaultKind},
     },
 };
-use corduroy_log::{NewRecord, NodeId};
+use corduroy_log::{Header, NewRecord, NodeId};
 use futures::future::LocalBoxFuture;
 use std::{cell::RefCell, fmt, ops::RangeInclusive, rc::Rc, time::Duration};
 
@@ -165,20 +165,20 @@ impl Workload {
 
     /// Appends a record, exactly once, to a plain topic that a service reads.
     pub fn append(&mut self, topic: &str, key: impl Into<String>, value: impl Storable) {
-        self.append_with_headers(topic, key, value, &[]);
+        self.append_with_headers(topic, key, value, []);
     }
 
-    /// As [`Workload::append`], with the names and values of headers.
+    /// As [`Workload::append`], with these headers.
     pub fn append_with_headers(
         &mut self,
         topic: &str,
         key: impl Into<String>,
         value: impl Storable,
-        headers: &[(&str, &str)],
+        headers: impl IntoIterator<Item = Header>,
     ) {
         assert!(!self.services.contains(&topic), "only the service {topic} appends to its topic: send it a command");
-        let record = NewRecord::new(checked(&value)).with_key(key.into());
-        let record = headers.iter().fold(record, |record, (name, value)| record.with_header(*name, value.to_string()));
+        let mut record = NewRecord::new(checked(&value)).with_key(key.into());
+        record.headers.extend(headers);
         self.push(Action::Append(topic.to_owned(), record));
     }
 

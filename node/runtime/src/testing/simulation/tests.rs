@@ -10,7 +10,7 @@ use crate::{
     },
     testing::{Rules, ServiceSim, SimServices, driver::Simulator as _, sim::lock},
 };
-use corduroy_log::{NewRecord, NewTopic, testing::rounds, world};
+use corduroy_log::{Header, NewRecord, NewTopic, testing::rounds, world};
 use corduroy_proto::runtime::{DeadLetter, query_call};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -146,7 +146,7 @@ fn simulation() -> Simulation<Vec<String>> {
             for _ in 0..2 {
                 for key in ["a", "b", "c", "d"] {
                     clients.send::<Post>(key, Command::Mail(Mail::default()));
-                    clients.append_with_headers("outbox", "nobody", Mail::default(), &[("to", key)]);
+                    clients.append_with_headers("outbox", "nobody", Mail::default(), [Header::new("to", key)]);
                 }
                 clients.wait(Duration::from_hours(2));
             }

@@ -222,7 +222,7 @@ fn restored_service_refuses_commands_until_enough_nodes_run_it() {
         sim.sleep(SECOND).await;
         (1..=3).for_each(|machine| old.kill(machine));
         let source = RestoreSource::Nodes(vec![SimCluster::DATA_DIR.into()]);
-        let cluster = old.start_restored(old.logs().restore(1, source, &[]).await.expect("it is intact").0).await;
+        let cluster = old.start_restored(old.logs().restore(1, source, &[]).await.expect("it is intact").cluster).await;
         cluster.logs().resume_cluster().await;
         let refused = cluster.command::<Meter>("a", &10).await.expect_err("one replica");
         assert!(refused.to_string().contains("needs 3 nodes, and has 1"), "{refused}");

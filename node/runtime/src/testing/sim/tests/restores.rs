@@ -97,7 +97,7 @@ fn restored_cluster_is_held_and_repeats_effects_under_their_keys() {
         let before = bank.take_calls();
 
         let restored = old.logs().restore(9, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
-        let new = old.start_restored(restored.expect("the backup is complete").0).await;
+        let new = old.start_restored(restored.expect("the backup is complete").cluster).await;
         sim.sleep(60 * SECOND).await;
         new.ready().await;
         assert_eq!(send(&new, pay("while held")).await, Err(CommandError::Held));
