@@ -1,8 +1,9 @@
 use super::*;
 use crate::{
+    Halt, OnHalt,
     connection_audit::ConnectionAudit,
     testing::SimLink,
-    world::{self, conformance},
+    world::{self, Halter, conformance},
 };
 use corduroy_proto::v1::{Packet, PeerMessage, PeerRequest, ReadIndexRequest, peer_message::Body, peer_request};
 use std::io;
@@ -37,6 +38,31 @@ async fn call(net: &dyn Net) -> Result<Connection, NetError> {
 fn sim_net_passes_conformance_tests() {
     let sim = Sim::seed(1);
     sim.run(async { conformance::net(&*sim.env(1).net, &*sim.env(2).net, "two", true).await });
+}
+
+#[test]
+fn halted_log_neither_sends_nor_receives() {
+    for halted in [1, 2] {
+        let sim = Sim::seed(1);
+        sim.run(async {
+            let halter = Halter::new(OnHalt::stop_log());
+            let env = |node| if node == halted { sim.env(node).fenced_by(&halter) } else { sim.env(node) };
+            let mut listener = env(2).net.listen("two", ConnectionAudit::default()).await.unwrap();
+            let caller = call(&*env(1).net).await.unwrap();
+            let callee = listener.recv().await.unwrap();
+            let (mut fenced, mut other) = if halted == 1 { (caller, callee) } else { (callee, caller) };
+
+            fenced.outgoing.send(packet("before")).await.unwrap();
+            assert_eq!(receive(&mut other).await.unwrap(), "before");
+
+            halter.halt(Halt::DiskFailed("injected".into()));
+            other.outgoing.send(packet("after")).await.unwrap();
+            assert!(receive(&mut fenced).await.is_err(), "node {halted} receives");
+            fenced.outgoing.send(packet("after")).await.ok();
+            let received = world::timeout(Duration::from_secs(1), receive(&mut other)).await;
+            assert!(!matches!(received, Ok(Ok(_))), "node {halted} sends");
+        });
+    }
 }
 
 /// As when two nodes were given each other's addresses.
