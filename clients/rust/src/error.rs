@@ -155,7 +155,7 @@ pub enum Error {
     /// A service refused the request. This is final: a retry with the same idempotency key is refused again.
     #[error("{name}: {message}")]
     Refused {
-        /// Name of the problem, such as `no-quorum`. `/_corduroy/problems/{name}` on any node describes it.
+        /// Name of the problem, such as `rule-violated`. `/_corduroy/problems/{name}` on any node describes it.
         name: String,
         /// Message from the service.
         message: String,

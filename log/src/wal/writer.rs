@@ -2,6 +2,12 @@
 //! each partition ([`super::fair_queue`]). It syncs once, then updates the state in memory, and then calls the callbacks, those
 //! of a partition in order.
 //!
+//! Batches go into the current *segment* file. A *rotation* seals that segment with a *footer* and begins the next one. The
+//! footer holds the state of every partition and the locations of the segment's entries, so a restart need not read them.
+//!
+//! Two threads help the writer. The *supplier* preallocates the next segment. The *cleaner* deletes old segments, after it has
+//! copied the entries that are still needed into *cold files*, each for one partition.
+//!
 //! **Invariant**: a callback gets `Ok` only after a sync that began after the last of its bytes was written.
 //! **Invariant**: once nothing was written for [`MARK_AFTER`], the writer writes one *mark*, an empty batch which states that
 //! everything before it is durable. After that, an idle node writes nothing.
@@ -57,7 +63,8 @@ pub(crate) struct Shared {
     pub peers: Mutex<BTreeMap<NodeId, PeerIdentity>>,
     pub stats: Mutex<WalStats>,
     pub sync_timer: OnceLock<Arc<LatencyHistogram>>,
-    /// Locked while the manifest is written: by the writer for a new segment, by the cleaner for a gap.
+    /// Locked while the manifest is written: by the writer for a new segment, by the cleaner for a *gap*, which
+    /// is a range of deleted segments. The manifest records which segments must exist.
     pub manifest_store: Mutex<ManifestStore>,
     /// The manifest as of the last deletion, for readers that must not wait for the disk.
     pub manifest: Mutex<Manifest>,
@@ -73,7 +80,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The files, for reading.
+    /// The WAL's files for reading, with the cluster and node of `options` as the owner that each file must name.
     pub(crate) fn owned_by(&self, options: &WalOptions) -> Files<'_> {
         Files { segments: &self.segments, tables: &self.tables, cluster: options.cluster, node: options.node }
     }
@@ -155,9 +162,9 @@ pub(crate) struct Writer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SegmentState {
     Open,
-    /// Recovery cut it. The next segment will begin with its footer.
+    /// Recovery cut the segment, so nothing may be appended. Its footer becomes the first batch of the next segment.
     Cut,
-    /// It has its footer, at this position, and there is no next segment yet.
+    /// The segment ends with its footer, at this position. There is no next segment yet.
     Sealed(Position),
 }
 
@@ -215,12 +222,16 @@ impl Writer {
 
             self.pending.take(self.commit_bytes, &mut self.batch, &mut self.waiting);
             if self.pending.is_empty() && (!self.batch.is_empty() || taken == TakeResult::Last) {
+                // The committed position of each partition is deferred, because it is not worth a sync of its own.
                 self.batch.extend(self.pending.take_deferred());
             }
             self.commit().await?;
 
+            // The cleaner never touches the two newest segments. It asks for an early rotation when purged entries in them must
+            // leave the disk: their erasure deadline has come, or space is low.
             if self.pending.rotate.take() == Some(self.tail.at.segment) {
                 self.disk_timer.start();
+                // Length of the next segment: shorter than usual if the disk could get low on space.
                 let wanted = self.shared.supply.early_segment_bytes();
                 self.rotate(BATCH_HEADER_LEN + self.footer_len(), Some(wanted)).await?;
                 self.mark().await?;
@@ -247,7 +258,7 @@ impl Writer {
             self.disk_timer.start();
 
             let footer = self.footer_len();
-            // If the segment is too small for its footer, it grows when it is sealed.
+            // Keep room for the footer, but leave most of a small segment to entries. It then grows when it is sealed (`rotation.rs`).
             let end = self.capacity - footer.min(self.capacity / 4);
             if self.state != SegmentState::Open || self.tail.at.offset + len > end {
                 self.rotate(len + footer, None).await?;
@@ -342,7 +353,8 @@ impl Writer {
         }
     }
 
-    /// Shrinks the largest hot tails, so that all together are within their limit.
+    /// Shrinks the largest hot tails, so that all together are within their limit. A *hot tail* is the newest entries of a
+    /// partition, kept in memory.
     fn evict_largest(&self) {
         let partitions = self.shared.partitions();
         let limit = self.shared.hot.tail_limit(partitions.values().map(|core| core.lock().hot_bytes()).collect());
@@ -353,6 +365,7 @@ impl Writer {
 
     /// Writes a mark if it is due. Otherwise starts the timer for it.
     async fn mark_when_idle(&mut self) -> io::Result<()> {
+        // `pending.alarm`: the timer has fired. `idle.alarm`: it is running.
         if mem::take(&mut self.pending.alarm) {
             self.idle.alarm = false;
         }

@@ -38,8 +38,11 @@ pub struct ProducerStamp {
     pub epoch: u32,
     /// Sequence number of the first record.
     pub sequence: u64,
-    /// Sequence numbers wrap as those of Kafka producers do: 2^31 - 1 is followed by 0. A producer that the partition does not know may
-    /// begin at any number. So after an append has failed, the producer must send no later one until that append has succeeded.
+    /// Selects the two rules of Kafka producers:
+    ///
+    /// - Sequence numbers wrap: 2^31 - 1 is followed by 0.
+    /// - A producer that the partition does not know may begin at any number, not only at 0. The partition then cannot detect a
+    ///   missing first append. So after an append has failed, the producer must send no later one until that append has succeeded.
     pub wraps: bool,
 }
 

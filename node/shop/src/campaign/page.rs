@@ -29,11 +29,13 @@ struct Entry {
     start_date: UtcTime,
     end_date: UtcTime,
     tenant: Option<String>,
+    /// For an event, the id of its campaign.
     campaign_event_id: Option<u64>,
 }
 
 pub(crate) async fn page(request: PageRequest) -> Response {
     let content = async {
+        // Despite its name, `/campaign-events` returns campaigns. `/events` returns the events of all campaigns.
         let (campaigns, events, live, live_events) = future::try_join4(
             request.get::<Vec<Entry>>("/campaign-events"),
             request.get::<Vec<Entry>>("/events"),

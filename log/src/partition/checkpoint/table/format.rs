@@ -17,7 +17,8 @@ pub(super) const BLOCK: usize = 4 << 10;
 /// Maximum size of an index, far above that of any real one. A larger length is treated as damage.
 const MAX_INDEX: u64 = 1 << 30;
 
-/// The header, which identifies the table and its data directory.
+/// The header, which identifies the table and its data directory. `index` is not the index of the blocks: it is the Raft index
+/// of the entry that the file is named after.
 pub(in super::super) fn header(owner: &Owner, partition: PartitionId, index: u64) -> [u8; HEADER_LEN] {
     let mut header = Vec::with_capacity(HEADER_LEN);
     header.extend(MAGIC);

@@ -6,6 +6,10 @@
 //!                                        └▶ 403, or 401; browsers are sent to /_corduroy/sign-in instead
 //! ```
 //!
+//! With authentication on, this module also limits memory and connections. Until a request is authenticated, its memory counts
+//! against `limits.anonymous`, which all anonymous requests share. Then its connection and its body count against the
+//! principal's share of the port's connections and of the memory for bodies. A request over a limit is refused as `overloaded`.
+//!
 //! **Invariant**: a request without a principal is refused, also if the console sends it within this process.
 use super::{
     MAX_BODY, SIGN_IN,
@@ -53,8 +57,9 @@ pub(crate) struct SessionFormToken(pub(crate) Hash);
 #[derive(Clone, Copy)]
 pub(crate) struct AccessQuery;
 
-/// Counts a request as anonymous until it is authenticated. Behind a proxy, the previous request of its
-/// connection may have had another sender.
+/// Runs before `authenticate`. Counts the memory of a request against `limits.anonymous`, and also that of its response if the
+/// request stays anonymous. Each request first makes its connection anonymous again: behind a proxy, the previous request may
+/// have had another sender.
 pub(crate) async fn count_anonymous(request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     let connection = parts.extensions.get::<ClientConnection>().cloned().unwrap_or_default();
@@ -65,8 +70,8 @@ pub(crate) async fn count_anonymous(request: Request, next: Next) -> Response {
     };
 
     if was_anonymous {
-        // Without a yield, pipelined requests would monopolize the thread. Yield before the handler and not after it, because
-        // the memory of a response is counted only once sending begins.
+        // Let other tasks run, or an anonymous client could monopolize the thread with pipelined requests. A yield after the
+        // handler would leave the response waiting in memory uncounted, because it counts only once sending begins.
         tokio::task::yield_now().await;
     }
     let response = next.run(Request::from_parts(parts, anonymous.count_request(body))).await;
@@ -91,6 +96,7 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
         };
         match found.and_then(|principal| admit(shared, &parts.extensions, &body, principal)) {
             Ok((principal, memory)) => {
+                // A body can arrive long after its headers. Reading it fails if the sender's rights have changed meanwhile.
                 body = authentication::check_late_body(shared.guard(), &principal, body, memory);
                 parts.extensions.insert(principal);
             }
@@ -107,7 +113,8 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
     Request::from_parts(parts, body)
 }
 
-/// Counts the connection of a request for its principal, and reserves memory for the body, if there is one.
+/// Counts the connection against the principal's share of the port's connections, and the body against its share of the memory
+/// for bodies. Fails with `OverQuota` if either share is used up.
 fn admit(
     shared: &Shared,
     extensions: &Extensions,
@@ -210,8 +217,11 @@ pub(super) async fn check(access: &Access, parts: &mut Parts) -> Result<Principa
     }
 }
 
+/// Marks a request for the audit log, unless its method only reads. Fails if the audit queue stays full.
 async fn begin_change(parts: &Parts) -> Result<(), Problem> {
     match parts.extensions.get::<RequestAudit>().filter(|_| !parts.method.is_safe()) {
+        // `false`: not urgent, so the change may not bypass a full queue. Nothing is read: `of_read` only builds the wanted
+        // problem, 503 `no-quorum` with the audit topic as its `partition`.
         Some(audit) => audit.begin_change(false).await.map_err(|error| Problem::of_read(&error, audit::TOPIC)),
         None => Ok(()),
     }

@@ -1,8 +1,13 @@
 //! Applies events to items and holds. A hold reserves items for an order; it is later posted (sold) or voided (free again). A seed
-//! creates or resets items in bulk, and is stored as a range of ids.
+//! creates or resets the items with ids from 0 up to a number. It changes no aggregate: `add_seed` stores its range in the partition, and
+//! the runtime calls `seeded` each time it loads an item.
 //!
-//! **Invariant** (INV-14): free + held + sold = added, each at least 0, and `held` is the sum of the lines that were
-//! reserved since the latest seed of the item.
+//! The service emits `Refused` when it cannot reserve a hold, for example because an item is out of stock. A refused or voided
+//! hold stays as a *tombstone* (`voided: true`), so that a delayed request for it is refused. A day later, a timer makes the
+//! service emit `Forgotten`, which deletes the tombstone. `holds.rs` decides both.
+//!
+//! **Invariant** (INV-14 in `docs/shop/services.md`): for each item, free + held + sold = added, and none is negative.
+//! `held` is the item's quantity in the open holds that were made since its latest seed.
 use super::{Event, holds::key_of};
 use crate::ids;
 use corduroy::service::At;
@@ -11,7 +16,8 @@ use corduroy_shop_proto::stock::{
     state::State::{Hold, Item},
 };
 
-/// Applies an event to the aggregate with this key. The runtime calls it for a hold and for each of its items.
+/// Applies an event to the aggregate with this key. The runtime calls it once for each key that `Stock::concerns` lists for the
+/// event. For `Held`, `Posted` and `Voided`, these are the hold and the item of each line.
 pub(crate) fn evolve(state: &mut Option<pb::State>, key: &str, event: &Event) {
     let before = state.take().and_then(|state| state.state);
     let after = match (event_hold(event), before) {
@@ -39,11 +45,14 @@ fn event_hold(event: &Event) -> Option<&pb::HoldId> {
     }
 }
 
+/// The hold after an event. `None`: it is deleted, or never existed.
 fn hold_after(before: Option<pb::Hold>, event: &Event) -> Option<pb::Hold> {
     let voided = pb::Hold { lines: Vec::new(), voided: true };
     match (event, before) {
         (Event::Held(held), None) => Some(pb::Hold { lines: held.lines.clone(), voided: false }),
         (Event::Refused(_), None) | (Event::Voided(_), _) => Some(voided),
+        // `Posted` deletes an open hold, and `Forgotten` deletes a tombstone. The filters keep the other kind. They are only a
+        // safeguard: `holds.rs` never emits these events for it.
         (Event::Posted(_), before) => before.filter(|hold| hold.voided),
         (Event::Forgotten(_), before) => before.filter(|hold| !hold.voided),
         (_, before) => before,
