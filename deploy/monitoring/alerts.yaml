@@ -129,6 +129,14 @@ groups:
           summary: "{{ $labels.topic }} keeps records that its retention lets go: {{ $labels.cause }}"
           description: "`status` says what holds them."
 
+      - alert: CorduroyServiceStopped
+        expr: corduroy_service_stopped_partitions > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.service }} has stopped on {{ $labels.instance }}"
+          description: "`status` names the entry, the build that has written it, and the way out."
+
       - alert: CorduroyDeadLetters
         expr: sum by (job, service) (corduroy_dead_letters) > 0
         for: 1m

@@ -13,18 +13,27 @@ pub enum ContentError {
     /// A newer build has written the content. This build must halt with [`Halt::UnknownEntry`].
     #[error("it has fields that this build does not know: run a newer build")]
     Unknown,
-    /// Another build of a service has written the content, and this build cannot continue from it. The text says what to do.
-    #[error("{0}")]
-    Incompatible(String),
+    /// Another build of a service has written the content, and this build cannot continue from it. That stops only the service.
+    #[error(transparent)]
+    Incompatible(#[from] ServiceFault),
+}
+
+/// Why the code of a service cannot follow the log of a partition any further.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{why}")]
+pub struct ServiceFault {
+    /// The entry or the checkpoint, what is wrong with it, and what to do.
+    pub why: String,
+    /// The [id](crate::ServiceBuild::id) of the build that has written it. 0: unknown.
+    pub writer: u64,
 }
 
 impl ContentError {
-    /// The reason to halt with, if another build has written the content. `None`: the content is malformed.
+    /// The reason to halt with, if a newer build of the log has written the content.
     pub(crate) fn halt(&self) -> Option<fn(String) -> Halt> {
         match self {
-            ContentError::Invalid(_) => None,
+            ContentError::Invalid(_) | ContentError::Incompatible(_) => None,
             ContentError::Unknown => Some(Halt::UnknownEntry),
-            ContentError::Incompatible(_) => Some(Halt::IncompatibleBuild),
         }
     }
 }

@@ -15,9 +15,7 @@ pub enum Halt {
     WrongIdentity(String),
     /// An entry of a kind this build does not know.
     UnknownEntry(String),
-    /// This node's state differs from the leader's at the same entry.
-    Diverged(String),
-    /// This build, or one of its services, cannot continue from the data that another build has written.
+    /// This build cannot continue from the data that another build has written.
     IncompatibleBuild(String),
     /// The node has left its cluster.
     Removed(String),
@@ -37,7 +35,6 @@ impl Halt {
             Halt::DataLoss(_) => "DATA_LOSS",
             Halt::WrongIdentity(_) => "WRONG_IDENTITY",
             Halt::UnknownEntry(_) => "UNKNOWN_ENTRY",
-            Halt::Diverged(_) => "DIVERGED",
             Halt::IncompatibleBuild(_) => "INCOMPATIBLE_BUILD",
             Halt::Removed(_) => "REMOVED",
         }
@@ -51,7 +48,6 @@ impl Halt {
             Halt::DataLoss(_) => 72,
             Halt::WrongIdentity(_) => 73,
             Halt::UnknownEntry(_) => 74,
-            Halt::Diverged(_) => 75,
             Halt::IncompatibleBuild(_) => 76,
             Halt::Removed(_) => 0,
         }
@@ -65,7 +61,6 @@ impl Halt {
             | Halt::DataLoss(detail)
             | Halt::WrongIdentity(detail)
             | Halt::UnknownEntry(detail)
-            | Halt::Diverged(detail)
             | Halt::IncompatibleBuild(detail)
             | Halt::Removed(detail) => detail,
         }

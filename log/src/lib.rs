@@ -129,9 +129,10 @@ pub use self::{
     batch::CommandBatch,
     calls::{CallError, Calls},
     cluster::LeaderSearch,
-    decoding::{ContentError, decode_exact},
+    decoding::{ContentError, ServiceFault, decode_exact},
     deployment::Deployment,
     partition::{
-        CommandWriter, CommittedEntry, Machine, MachineFactory, MachineImage, Table, TableImage, WriteOutcome,
+        CommandWriter, CommittedEntry, Machine, MachineFactory, MachineImage, ScratchTables, Table, TableImage,
+        WriteOutcome,
     },
 };

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use corduroy_log::{
     CommandBatch, CommittedEntry, ContentError, Log, LogError, Machine, MachineFactory, MachineImage, NewRecord,
-    NewTopic, NodeId, PartitionId, Table, Term, WriteOutcome,
+    NewTopic, NodeId, PartitionId, ServiceFault, Table, Term, WriteOutcome,
     testing::{Sim, SimCluster, rounds},
     world,
 };
@@ -66,7 +66,7 @@ impl Replica {
 }
 
 impl Machine for Replica {
-    fn apply(&mut self, CommittedEntry { id, batch, .. }: CommittedEntry<'_>) {
+    fn apply(&mut self, CommittedEntry { id, batch, .. }: CommittedEntry<'_>) -> Result<(), ServiceFault> {
         let mut ledger = self.0.lock().unwrap();
         let believed = Ledger::decode(&batch.effects()).unwrap();
         if !believed.is(&ledger) && ledger.stale.is_none() {
@@ -77,6 +77,7 @@ impl Machine for Replica {
             ledger.orders += 1;
             ledger.worth += u64::from_le_bytes(event.value[..].try_into().unwrap());
         }
+        Ok(())
     }
 
     fn freeze(&mut self) -> MachineImage {

@@ -10,7 +10,7 @@ use crate::simulation::{
 use bytes::Bytes;
 use corduroy_log::{
     AppendOptions, CommandBatch, CommittedEntry, Consistency, ContentError, Expect, Log, LogError, Machine,
-    MachineFactory, MachineImage, NewRecord, NewTopic, NodeId, Offset, Retention, Table,
+    MachineFactory, MachineImage, NewRecord, NewTopic, NodeId, Offset, Retention, ServiceFault, Table,
     offline::{DumpEnd, dump},
     testing::{Corruption, Probe, RestoredCluster, Sim, SimCluster},
 };
@@ -475,9 +475,10 @@ struct Tally {
 }
 
 impl Machine for Tally {
-    fn apply(&mut self, _: CommittedEntry<'_>) {
+    fn apply(&mut self, _: CommittedEntry<'_>) -> Result<(), ServiceFault> {
         self.entries += 1;
         self.builds.lock().unwrap().results.insert(self.build, self.entries);
+        Ok(())
     }
 
     fn freeze(&mut self) -> MachineImage {
@@ -486,7 +487,11 @@ impl Machine for Tally {
     }
 
     fn check(&self, state: &[u8], _: Option<&Table>) -> Result<(), ContentError> {
-        if self.prefers_replay(state) { Err(ContentError::Incompatible("another build".into())) } else { Ok(()) }
+        if self.prefers_replay(state) {
+            Err(ServiceFault { why: "another build".into(), writer: 0 }.into())
+        } else {
+            Ok(())
+        }
     }
 
     fn install(&mut self, state: &[u8], _: Option<Table>) -> Result<(), ContentError> {

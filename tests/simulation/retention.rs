@@ -2,8 +2,8 @@
 use bytes::Bytes;
 use corduroy_log::{
     CLUSTER_TOPIC, CommandBatch, CommittedEntry, Config, Consistency, ContentError, Halt, Log, LogError, Machine,
-    MachineFactory, MachineImage, NewRecord, NewTopic, NodeId, Offset, PartitionId, Record, Retention, Table,
-    TableImage, Timestamp,
+    MachineFactory, MachineImage, NewRecord, NewTopic, NodeId, Offset, PartitionId, Record, Retention, ServiceFault,
+    Table, TableImage, Timestamp,
     offline::{DumpEnd, dump},
     testing::{Corruption, Probe, Sim, SimCluster, SimLink, rounds},
     view::{RebuildReason, ViewReader},
@@ -58,11 +58,12 @@ impl Values {
 }
 
 impl Machine for Values {
-    fn apply(&mut self, entry: CommittedEntry<'_>) {
+    fn apply(&mut self, entry: CommittedEntry<'_>) -> Result<(), ServiceFault> {
         for Record { offset, key, value, .. } in entry.batch.decode(entry.base).unwrap() {
             assert_eq!(self.rows.len() as u64, offset.min(KEYS), "the state lacks rows");
             self.rows.insert(key.unwrap(), value);
         }
+        Ok(())
     }
 
     fn freeze(&mut self) -> MachineImage {

@@ -142,6 +142,8 @@ impl Simulator for WeeksSim {
         let halted = NODES
             .into_iter()
             .find_map(|node| Some(format!("no node halts: node {node}: {}", sim.world().halted(node)?)));
+        let stop_on = |node| Some(format!("no service stops: node {node}: {}", sim.world().stopped_service(node)?));
+        let halted = halted.or_else(|| NODES.into_iter().find_map(stop_on));
         let failure = |violation: String| {
             let invariant = violation.split(':').next().unwrap_or_default().into();
             Failure { invariant, violation, events: sim.world().milestones() }

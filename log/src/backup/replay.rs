@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     cluster::Map,
+    decoding::ServiceFault,
     id::PartitionId,
     partition::{
         AppliedState, Checkpoints, FoldOptions, Machine, Owner, ReceivedSnapshot, checkpoint::has_whole_history,
@@ -51,57 +52,67 @@ impl BackupReplay {
         all.filter(|(topic, _)| self.map.topics[*topic].service.as_deref() == Some(topic))
     }
 
-    /// Applies the base and the entries of one of the [partitions](Self::partitions), until `has_failed` returns true.
-    /// `Ok(Err(_))`: why the machine cannot begin.
+    /// Applies the base and the entries of one of the [partitions](Self::partitions), up to the first that the machine cannot apply.
     ///
     /// # Errors
     /// The backup is damaged, or the base cannot be written.
     pub async fn apply(
         &self,
         (topic, id): (&str, PartitionId),
-        machine: Box<dyn Machine>,
-        has_failed: &(dyn Fn() -> bool + Sync),
+        mut machine: Box<dyn Machine>,
         progress: Progress<'_>,
-    ) -> Result<Result<(), String>, BackupError> {
+    ) -> Result<Result<(), ReplayFailure>, BackupError> {
         let options = self.map.topics[topic].options();
         let Some(mut log) = self.source.log(id, options, |_| true).filter(|log| !log.is_skipped) else {
-            return Ok(Err("the backup was made without this partition".into()));
+            return Ok(Err(ReplayFailure::NotInBackup));
         };
 
+        machine.set_scratch_tables(&self.checkpoints.scratch_tables(id));
         let applied = AppliedState::new(options, Some(machine));
-        // Receive the base without the state machine: if the machine refused the base there, the process would halt.
+        // Receive the base without the state machine, which may not need the state in it.
         let receiver = Arc::new(AppliedState::new(options, None));
 
-        while !has_failed()
+        while applied.service_fault().is_none()
             && let Some(part) = (log.read)()?
         {
             match part {
                 LogPart::Base(chunk) => {
                     progress(chunk.data.len() as u64);
                     let received = self.checkpoints.receive(id, &receiver, chunk).await;
-                    if let Some(base) = received.map_err(failed("cannot unpack the base of", &log.path))?
-                        && let Err(error) = begin(&applied, base, has_failed)
-                    {
-                        return Ok(Err(error.to_string()));
+                    if let Some(base) = received.map_err(failed("cannot unpack the base of", &log.path))? {
+                        begin(&applied, base).map_err(damaged(&log.path))?;
                     }
                 }
                 LogPart::Entries(entries) => {
-                    for entry in entries.into_iter().take_while(|_| !has_failed()) {
+                    for entry in entries {
                         progress(entry.payload.len() as u64);
                         applied.apply_stored(entry).map_err(damaged(&log.path))?;
+                        applied.limit_memory();
                     }
                 }
             }
         }
 
-        self.checkpoints.forget(id).await.map(Ok).map_err(failed("cannot remove the base of", &log.path))
+        self.checkpoints.forget(id).await.map_err(failed("cannot remove the base of", &log.path))?;
+        Ok(applied.service_fault().map_or(Ok(()), |fault| Err(fault.clone().into())))
     }
 }
 
+/// Why a state machine has not reached the end of its log in a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplayFailure {
+    /// The backup is partial.
+    #[error("the backup was made without this partition")]
+    NotInBackup,
+    /// The machine cannot apply the base or an entry.
+    #[error(transparent)]
+    Service(#[from] ServiceFault),
+}
+
 /// Applies the history in the archive of a base. If the base lacks a part of its history, installs the stored state.
-fn begin(applied: &AppliedState, base: ReceivedSnapshot, has_failed: &dyn Fn() -> bool) -> Result<(), SnapshotError> {
+fn begin(applied: &AppliedState, base: ReceivedSnapshot) -> Result<(), SnapshotError> {
     match base.archive.filter(|_| has_whole_history(&base.state)) {
-        Some(archive) => applied.rebuild(&base.state, &mut archive.entries_from(0).take_while(|_| !has_failed())),
+        Some(archive) => applied.rebuild(&base.state, &mut archive.entries_from(0)),
         None => applied.install(&base.state, base.table, None),
     }
 }

@@ -7,7 +7,9 @@
 //! **Invariant**: only the *founders* of a Raft group (the nodes with a replica when it was created) initialize it, all with the
 //! same members. Any other node waits until the group adds it: a second group that it started by itself would have another first
 //! entry with the same log id.
-use super::{CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members, voters::MAX_VOTERS};
+use super::{
+    CLUSTER_TOPIC, ClusterMap, HostedPartitions, Map, Members, service_stops::ServiceStops, voters::MAX_VOTERS,
+};
 use crate::{
     address::NodeAddress,
     cluster::Appender,
@@ -69,6 +71,7 @@ pub(crate) struct Controller {
     data: Mutex<DataDir>,
     step: Mutex<&'static str>,
     damaged: Mutex<BTreeMap<PartitionId, DamagedPartition>>,
+    stops: Arc<ServiceStops>,
     /// Locked while partitions are opened and closed, and while `retention` works on the files of one.
     pub(super) files: tokio::sync::Mutex<()>,
 }
@@ -90,6 +93,8 @@ struct Plan {
     topic: String,
     /// Where its replicas should be, the preferred leader first.
     order: Vec<NodeId>,
+    /// The nodes that must not lead it, because of their build of its service.
+    followers_only: Vec<NodeId>,
     /// The nodes that may start its Raft group.
     founders: Vec<NodeId>,
     options: FoldOptions,
@@ -135,6 +140,7 @@ impl Controller {
             data: Mutex::new(data),
             step: Mutex::new("starting"),
             damaged: Mutex::default(),
+            stops: Arc::default(),
             files: tokio::sync::Mutex::default(),
         })
     }
@@ -236,8 +242,10 @@ impl Controller {
                 continue;
             }
 
-            let here = plans.keys().copied().collect();
+            let mut here: BTreeSet<PartitionId> = plans.keys().copied().collect();
             self.reconcile(plans, &machines).await?;
+            // The index of a service that has stopped may be of a wrong state, so the next start must build it again.
+            here.retain(|id| !self.stops.contains(*id));
             self.forget_views(next, here);
             if self.is_known() {
                 self.set_step(RUNNING);
@@ -269,6 +277,7 @@ impl Controller {
         let plan = Plan {
             topic: CLUSTER_TOPIC.into(),
             order,
+            followers_only: Vec::new(),
             founders,
             options: FoldOptions::default(),
             is_of_service: false,
@@ -288,20 +297,28 @@ impl Controller {
 
     /// The partitions this node should run, except `_cluster/0`.
     fn plans_of(&self, map: &Map) -> Plans {
+        let own = self.registration();
         let mut plans = BTreeMap::new();
         for (name, topic) in &map.topics {
-            for (number, partition) in topic.partitions.iter().enumerate() {
-                if partition.hosts.contains(&self.host.node) {
-                    let order = map.leader_order(topic, partition);
-                    let founders = partition.founders.clone();
-                    let options = topic.options();
-                    let is_of_service = topic.service.as_ref() == Some(name);
-                    let forced_term = partition.forced_term(self.host.node);
-                    let deployment = map.deployments.get(name).cloned().unwrap_or_default();
-                    let plan =
-                        Plan { topic: name.clone(), order, deployment, founders, options, is_of_service, forced_term };
-                    plans.insert(PartitionId::new(topic.id, number as u32), plan);
-                }
+            let hosted = (0..).zip(&topic.partitions).filter(|(_, partition)| partition.hosts.contains(&own.id));
+            for (number, partition) in hosted {
+                let is_of_service = topic.service.as_ref() == Some(name);
+                let followers_only =
+                    if is_of_service { map.followers_only(name, number, partition, &own) } else { Vec::new() };
+                let mut order = map.leader_order(topic, partition);
+                order.sort_by_key(|node| followers_only.contains(node));
+
+                let plan = Plan {
+                    topic: name.clone(),
+                    order,
+                    followers_only,
+                    founders: partition.founders.clone(),
+                    options: topic.options(),
+                    is_of_service,
+                    deployment: map.deployments.get(name).cloned().unwrap_or_default(),
+                    forced_term: partition.forced_term(own.id),
+                };
+                plans.insert(PartitionId::new(topic.id, number), plan);
             }
         }
         plans
@@ -331,12 +348,14 @@ impl Controller {
                 _ if id == PartitionId::CLUSTER => {}
                 Some(plan) if self.pending_force(id, plan).is_none() => {
                     partition.set_order(&plan.order);
+                    partition.set_followers_only(&plan.followers_only);
                     partition.set_deployment(&plan.deployment);
                 }
                 _ => {
                     tracing::info!(partition = %partition.name(), "closing a partition that was deleted, moved away or forced");
                     self.hosted.remove(id);
                     partition.stop().await;
+                    self.stops.remove(id);
                     // `retention` removes its files, once it knows that the map is current.
                     self.host.checkpoints.unwatch(id);
                 }
@@ -385,7 +404,7 @@ impl Controller {
         self.host.peers.announce(self.host.vitals.own_condition());
     }
 
-    /// Removes the partitions that are not in `here` from the views (the local indexes): they were deleted or have moved away.
+    /// Removes the partitions that are not in `here` from the views (the local indexes): they were deleted, have moved away, or have stopped.
     /// Topics with an id above `next` are kept. An id follows from the offset of the topic's creation, so this map does not know
     /// them yet.
     fn forget_views(&self, next: Offset, here: BTreeSet<PartitionId>) {
@@ -405,12 +424,17 @@ impl Controller {
             forced.map_err(|error| Halt::DiskFailed(error.to_string()))?;
         }
 
-        let Plan { topic, order, founders, options, is_of_service, .. } = plan;
+        let Plan { topic, order, followers_only, founders, options, is_of_service, .. } = plan;
         let lacks_service = is_of_service && machine.is_none();
         let partition = Partition::open(self.host.clone(), id, topic, order, options, machine, lacks_service).await?;
         tracing::debug!(partition = %partition.name(), restored = partition.restored().map(|id| id.index), applied = partition.applied_offset(), replayed = partition.replayed(), "opened");
         if lacks_service {
             tracing::warn!(partition = %partition.name(), "this node does not run the service, so it writes no checkpoints of it");
+        }
+
+        partition.set_followers_only(&followers_only);
+        if is_of_service {
+            self.stops.watch(&partition);
         }
 
         let is_founder = founders.contains(&self.host.node);
@@ -425,7 +449,7 @@ impl Controller {
     }
 
     /// This node's entry for the cluster map.
-    fn registration(&self) -> NodeRegistered {
+    pub(crate) fn registration(&self) -> NodeRegistered {
         NodeRegistered {
             incarnation: self.data().identity.incarnation.to_vec().into(),
             zone: self.zone.clone(),
@@ -433,6 +457,7 @@ impl Controller {
             services: self.services.clone(),
             builds: self.builds.clone(),
             protocol: self.protocol,
+            stopped: self.stops.to_wire(),
             ..self.address.to_wire()
         }
     }
@@ -472,7 +497,8 @@ impl Controller {
                 if self.builds.iter().any(|build| build.event_format > 1) {
                     self.host.wal.write_committed_positions();
                 }
-                self.map.wait(|map| (!self.is_registered(map)).then_some(())).await;
+                let outdated = self.map.wait(|map| (!self.is_registered(map)).then_some(()));
+                world::select2(pin!(outdated), pin!(self.stops.changed())).await;
             }
 
             if self.step() != RUNNING || !self.is_known() {

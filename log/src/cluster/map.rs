@@ -7,7 +7,7 @@ use super::{REPLICATION, runs_service};
 use crate::{
     access::AccessGrants,
     batch::{Batch, BatchError},
-    decoding::{ContentError, decode_exact},
+    decoding::{ContentError, ServiceFault, decode_exact},
     deployment::Deployment,
     halt::Halt,
     id::{NodeId, Offset, PartitionId},
@@ -413,13 +413,14 @@ struct MapUpdater {
 }
 
 impl Machine for MapUpdater {
-    fn apply(&mut self, CommittedEntry { base, batch, .. }: CommittedEntry<'_>) {
+    fn apply(&mut self, CommittedEntry { base, batch, .. }: CommittedEntry<'_>) -> Result<(), ServiceFault> {
         match cluster_events(base, batch) {
             Ok(events) => events.into_iter().for_each(|(offset, event)| self.map.get().apply(offset, event)),
             // Skipping an event of a later version would make the maps of the nodes differ.
             Err(what) => self.map.halter.halt(Halt::UnknownEntry(format!("_cluster/0: {what}"))),
         }
         self.map.publish();
+        Ok(())
     }
 
     fn freeze(&mut self) -> MachineImage {

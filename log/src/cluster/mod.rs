@@ -42,6 +42,7 @@ mod placement;
 mod planner;
 mod removal;
 mod retention;
+mod service_stops;
 mod topics;
 mod voters;
 

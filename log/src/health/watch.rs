@@ -70,6 +70,7 @@ pub(crate) async fn watch(vitals: Arc<Vitals>, peers: Arc<Peers>, hosted: Arc<Ho
         if round % POLLS_PER_QUIET_CHECK == 0 {
             let due = watch.hosted.due(round / POLLS_PER_QUIET_CHECK);
             due.iter().for_each(Partition::wake_if_changed);
+            watch.hand_over_services(&due).await;
             watch.announce_leaderships(&due, &watch.hosted.others(watch.led.keys().copied().collect()));
         } else {
             watch.announce_leaderships(&watch.hosted.awake(), &[]);
@@ -158,11 +159,30 @@ impl Watch {
             gives_up |= partition.gives_up();
         }
 
+        self.hand_over_services(&self.hosted.awake()).await;
+
         // This also runs once after the node has recovered, to allow campaigning again.
         if self.unhealthy || gives_up || !own.is_healthy() {
             self.unhealthy = !own.is_healthy();
             self.manage_leadership(own, stuck).await;
         }
+    }
+
+    /// Transfers the leaderships that this node has although its build of their service may not lead, or has stopped.
+    async fn hand_over_services(&mut self, partitions: &[Partition]) {
+        let successors = partitions.iter().filter(|partition| !self.was_offered(partition));
+        let successors = successors.filter_map(|partition| Some((partition, partition.service_successor()?)));
+
+        for (partition, to) in Vec::from_iter(successors.take(MAX_OFFERS)) {
+            tracing::info!(partition = %partition.name(), to, "transferring leadership to a node whose build of the service may lead");
+            self.offered.insert(partition.id(), Instant::now());
+            partition.transfer_leadership(to).await;
+        }
+    }
+
+    /// Whether a transfer of this leadership was started lately.
+    fn was_offered(&self, partition: &Partition) -> bool {
+        self.offered.get(&partition.id()).is_some_and(|when| when.elapsed() < OFFER_RETRY)
     }
 
     /// Sends this node's condition to the peers if it has changed, and repeatedly while the node is unhealthy.
@@ -205,15 +225,15 @@ impl Watch {
             let is_needed = self.is_long_leaderless(&partition) || partition.is_being_transferred();
             partition.set_elections_enabled(may_campaign(own, &voters, &others, is_needed));
 
-            if offers == MAX_OFFERS
-                || self.offered.get(&partition.id()).is_some_and(|when| when.elapsed() < OFFER_RETRY)
-            {
+            if offers == MAX_OFFERS || self.was_offered(&partition) {
                 continue;
             }
             let Some(matched) = partition.match_indexes() else { continue };
             for other in &mut others {
                 other.connected &= matched.contains_key(&other.node);
                 other.matched = matched.get(&other.node).copied().unwrap_or_default();
+                // Like a node that is about to stop, such a replica votes, but would give the leadership back.
+                other.condition.leaving |= !partition.may_be_led_by(other.node);
             }
 
             let stalled = partition.gives_up();

@@ -9,6 +9,7 @@ use crate::{
     wal::DiskSpace,
     world,
 };
+use corduroy_proto::v1::{NodeRegistered, ServiceStop, StoppedReplica};
 use std::{collections::BTreeSet, time::Duration};
 
 /// How often [`Log::ready`] checks.
@@ -59,6 +60,7 @@ impl Log {
         checks.extend(self.views().iter().map(check_view));
         checks.extend(self.check_partitions(&connected));
         checks.extend(self.check_damage());
+        checks.extend(self.stopped_services().iter().map(|stop| self.check_stopped_service(stop, &connected)));
         checks
     }
 
@@ -107,6 +109,45 @@ impl Log {
         let damage = self.damage().unrepaired.into_iter().next();
         checks.extend(damage.map(|detail| Readiness { name: "damage".into(), ok: true, detail }));
         checks
+    }
+
+    /// The services that have stopped on this node, because their code cannot apply the log.
+    #[doc(hidden)]
+    pub fn stopped_services(&self) -> Vec<ServiceStop> {
+        let stopped = self.inner.controller.registration().stopped;
+        let map = self.inner.map.get();
+        let of_service = |replicas: &[StoppedReplica]| ServiceStop {
+            service: replicas[0].service.clone(),
+            partitions: replicas.iter().map(|replica| replica.partition).collect(),
+            why: replicas[0].why.clone(),
+            writer_nodes: map.nodes_with_build(replicas[0].writer),
+        };
+        stopped.chunk_by(|a, b| a.service == b.service).map(of_service).collect()
+    }
+
+    /// The services of which this node leads no partition, because too few replicas have its build yet.
+    #[doc(hidden)]
+    pub fn waiting_builds(&self) -> BTreeSet<String> {
+        let stopped = self.stopped_services();
+        let runs =
+            |topic: &String| self.services().contains(topic) && stopped.iter().all(|stop| stop.service != *topic);
+
+        let following = self.partitions().into_iter().filter(|partition| !partition.may_lead());
+        following.map(|partition| partition.info().topic).filter(runs).collect()
+    }
+
+    /// A service that has stopped makes the node unready only if an earlier build of it runs on another node. That ends a rolling
+    /// update at its first bad node. And it never makes all nodes unready, which would take their other services away, too.
+    fn check_stopped_service(&self, stop: &ServiceStop, connected: &[NodeId]) -> Readiness {
+        // Without its stops, so that this node is among those that are compared.
+        let own = NodeRegistered { stopped: Vec::new(), ..self.inner.controller.registration() };
+        let running = self.inner.map.get().replica_builds(&stop.service, stop.partitions[0], connected, &own).running;
+        let is_earliest = running.values().min() == running.get(&own.id);
+        Readiness {
+            name: format!("service {}", stop.service),
+            ok: is_earliest,
+            detail: "has stopped: `status` says why".into(),
+        }
     }
 
     /// Whether this node reaches a majority of the members. If so, an unreachable partition does not make it unready, because other

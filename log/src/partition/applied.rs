@@ -3,6 +3,8 @@
 //! The state has two parts. The *fold* is what every partition computes from its log: offsets, producers, keys and cursors. The optional
 //! *machine* is the state machine of a service or of the cluster map. An *image* is a copy of both, for a checkpoint.
 //!
+//! If the machine of a service cannot apply an entry, the service *stops* on this replica: the machine is dropped, and the fold goes on.
+//!
 //! A *trim* raises the first readable offset to a *trim point*; a *purge* then removes entries. The *base* is the checkpoint after which a
 //! purged log begins, and its *archive* is a file with the earlier entries that are still needed.
 use super::{
@@ -16,6 +18,7 @@ use super::{
 };
 use crate::{
     batch::{Batch, BatchError, CursorChange},
+    decoding::{ContentError, ServiceFault},
     deployment::Deployment,
     id::{LogId, Offset, PartitionId, Term},
     producer::{KeyDigest, ProducerId, ProducerStamp},
@@ -31,7 +34,7 @@ use std::{
     io,
     ops::Range,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -57,11 +60,24 @@ pub(crate) struct AppliedState {
     next_index: AtomicU64,
     /// The partition has stopped, so no further entry will be applied.
     closed: AtomicBool,
-    /// The replica has left this node, or lacks the machine of its service.
+    /// The replica has left this node, so its files must not be written any more.
     checkpoints_stopped: AtomicBool,
+    /// The partition belongs to a service, and has no machine: this node does not run the service, or it has stopped.
+    lacks_machine: AtomicBool,
+    stop: OnceLock<MachineStop>,
+    /// A copy of the machine could not apply old entries, although the machine runs.
+    cannot_replay: AtomicBool,
     changed: Notify,
-    /// Notified when a term begins, and when the partition stops. Followers wait for that, and should not wake up for every entry.
+    /// Notified when a term begins, and when the partition or its service stops. Followers wait for that, and should not wake up for
+    /// every entry.
     term_began: Notify,
+}
+
+/// Where and why a service has stopped.
+struct MachineStop {
+    /// Raft index of the first entry that the machine has not applied.
+    index: u64,
+    fault: ServiceFault,
 }
 
 struct State {
@@ -103,18 +119,30 @@ impl AppliedState {
             next_index: AtomicU64::new(0),
             closed: AtomicBool::new(false),
             checkpoints_stopped: AtomicBool::new(false),
+            lacks_machine: AtomicBool::new(false),
+            stop: OnceLock::new(),
+            cannot_replay: AtomicBool::new(false),
             changed: Notify::new(),
             term_began: Notify::new(),
         }
     }
 
-    /// A new, empty state of the same kind. `None`: its machine cannot create an empty copy of itself.
+    /// A new, empty state of the same kind. `None`: its machine cannot create an empty copy of itself, or such a copy has failed.
     pub(crate) fn detached(&self) -> Option<Self> {
+        if self.cannot_replay.load(Ordering::Acquire) || self.lacks_machine() {
+            return None;
+        }
+
         let machine = match &self.state().machine {
             Some(machine) => Some(machine.detached()?),
             None => None,
         };
         Some(AppliedState::new(self.options, machine))
+    }
+
+    /// Notes that a [detached](Self::detached) state could not apply the log. From now on the log is purged only up to checkpoints.
+    pub(crate) fn forbid_replays(&self) {
+        self.cannot_replay.store(true, Ordering::Release);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -142,20 +170,68 @@ impl AppliedState {
         let applied = state.fold.apply(id, batch);
 
         let accepted = !matches!(applied.verdict, Verdict::Rejected(_));
-        if accepted
-            && (applied.end > applied.base || batch.command_header().is_some())
-            && let Some(machine) = state.machine.as_mut()
-        {
-            machine.apply(CommittedEntry { id, base: applied.base, batch });
-        }
+        let is_for_machine = accepted && (applied.end > applied.base || batch.command_header().is_some());
+        let stopped =
+            is_for_machine.then(|| self.apply_to_machine(&mut state, CommittedEntry { id, base: applied.base, batch }));
         if matches!(applied.verdict, Verdict::Cursors(_)) {
             self.start.fetch_max(state.fold.start, Ordering::AcqRel);
         }
         drop(state);
+        drop(stopped);
 
         self.next_index.store(id.index + 1, Ordering::Release);
         self.end.store(applied.end, Ordering::Release);
         applied
+    }
+
+    /// Passes an entry to the machine, if there is one. Returns the machine if it has stopped at this entry.
+    fn apply_to_machine(&self, state: &mut State, entry: CommittedEntry<'_>) -> Option<Box<dyn Machine>> {
+        let fault = state.machine.as_mut()?.apply(entry).err()?;
+        self.take_machine(state, fault)
+    }
+
+    /// Stops the service. Drop the result after the lock is released: the destructor of a machine may run other code.
+    #[must_use]
+    fn take_machine(&self, state: &mut State, fault: ServiceFault) -> Option<Box<dyn Machine>> {
+        let machine = state.machine.take()?;
+        self.set_lacks_machine();
+        self.stop.get_or_init(|| MachineStop { index: self.next_index(), fault });
+        self.term_began.notify_waiters();
+        Some(machine)
+    }
+
+    /// Stops the service on this replica, unless it has stopped already.
+    pub(crate) fn stop_service(&self, fault: ServiceFault) {
+        let machine = self.take_machine(&mut self.state(), fault);
+        drop(machine);
+    }
+
+    /// Why the service has stopped on this replica, if it has.
+    pub(crate) fn service_fault(&self) -> Option<&ServiceFault> {
+        self.stop.get().map(|stop| &stop.fault)
+    }
+
+    /// Raft index after the last entry that the machine has applied.
+    pub(crate) fn machine_next_index(&self) -> u64 {
+        // In this order, because the stop is set before the index passes it.
+        let next = self.next_index();
+        self.stop.get().map_or(next, |stop| stop.index)
+    }
+
+    /// Notes that the partition belongs to a service, and has no machine.
+    pub(crate) fn set_lacks_machine(&self) {
+        self.lacks_machine.store(true, Ordering::Release);
+    }
+
+    /// Whether the partition belongs to a service, and has no machine. Then it writes no checkpoints, because they would lack the state
+    /// of the service. It still stores the snapshots of its leader, which have that state.
+    pub(crate) fn lacks_machine(&self) -> bool {
+        self.lacks_machine.load(Ordering::Acquire)
+    }
+
+    /// See [`Machine::limit_memory`].
+    pub(crate) fn limit_memory(&self) {
+        self.state().machine.iter_mut().for_each(|machine| machine.limit_memory());
     }
 
     /// Applies an entry as the WAL has it.
@@ -491,7 +567,7 @@ impl AppliedState {
         self.wait_on(&self.changed, ready).await;
     }
 
-    /// As [`AppliedState::wait`], but `ready` is called again only when a term begins or the partition stops.
+    /// As [`AppliedState::wait`], but `ready` is called again only when a term begins, or the partition or its service stops.
     pub(crate) async fn wait_for_term(&self, ready: impl Fn(&Self) -> bool) {
         self.wait_on(&self.term_began, ready).await;
     }
@@ -508,10 +584,13 @@ impl AppliedState {
         }
     }
 
-    /// Copies the current state; `None` if nothing has been applied. No entry is applied meanwhile, so little is copied: 1 MiB of the
-    /// offset index at most, and what the machine copies in [`Machine::freeze`].
+    /// Copies the current state; `None` if nothing has been applied, or the machine is lacking. No entry is applied meanwhile, so little
+    /// is copied: 1 MiB of the offset index at most, and what the machine copies in [`Machine::freeze`].
     pub(crate) fn image(&self) -> Option<Image> {
         let mut state = self.state();
+        if self.lacks_machine() {
+            return None;
+        }
         Some(Image { fold: state.fold.image()?, machine: state.machine.as_mut().map(|machine| machine.freeze()) })
     }
 
@@ -541,7 +620,11 @@ impl AppliedState {
 
         let state = self.state();
         let checked = state.machine.as_ref().map_or(Ok(()), |machine| machine.check(&snapshot.machine, table));
-        checked.map_err(SnapshotError::Machine)
+        match checked {
+            // The service stops, and the replica needs the snapshot nevertheless.
+            Ok(()) | Err(ContentError::Incompatible(_)) => Ok(()),
+            Err(error) => Err(SnapshotError::Machine(error)),
+        }
     }
 
     /// Replaces the state by that of a snapshot. After an error, the old state is unchanged, unless the archive is damaged.
@@ -557,11 +640,14 @@ impl AppliedState {
 
         let fold = Fold::restore(snapshot, self.options)?;
         let mut state = self.state();
-        if let Some(machine) = state.machine.as_mut() {
-            machine.install(&snapshot.machine, table).map_err(SnapshotError::Machine)?;
-        }
+        let stopped = match state.machine.as_mut().map(|machine| machine.install(&snapshot.machine, table)) {
+            None | Some(Ok(())) => None,
+            Some(Err(ContentError::Incompatible(fault))) => self.take_machine(&mut state, fault),
+            Some(Err(error)) => return Err(SnapshotError::Machine(error)),
+        };
 
         self.replace_fold(state, fold);
+        drop(stopped);
         Ok(())
     }
 
@@ -574,12 +660,16 @@ impl AppliedState {
         let fold = Fold::restore(snapshot, self.options)?;
         let mut state = self.state();
 
+        let mut stopped = None;
         for entry in entries {
             let ArchivedEntry { id, base, batch } = entry.map_err(SnapshotError::Archive)?;
-            state.machine.iter_mut().for_each(|machine| machine.apply(CommittedEntry { id, base, batch: &batch }));
+            stopped = self.apply_to_machine(&mut state, CommittedEntry { id, base, batch: &batch });
+            let Some(machine) = state.machine.as_mut() else { break };
+            machine.limit_memory();
         }
 
         self.replace_fold(state, fold);
+        drop(stopped);
         Ok(())
     }
 

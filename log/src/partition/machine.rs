@@ -1,10 +1,10 @@
 //! State machines that follow a partition's log: the cluster map, and the state of services.
 //!
 //! A machine may keep a large state on disk in a *table*: an immutable file of sorted rows, which is written with a checkpoint.
-use super::Table;
+use super::{ScratchTables, Table};
 use crate::{
     batch::Batch,
-    decoding::ContentError,
+    decoding::{ContentError, ServiceFault},
     deployment::Deployment,
     id::{LogId, Offset, PartitionId},
     view::IndexedState,
@@ -50,12 +50,14 @@ pub enum TableImage {
 
 /// A state machine that every replica of a partition runs over its log, in log order. Its state is part of the partition's checkpoints.
 ///
-/// It must be deterministic: every replica must reach the same state, so it may use neither clock nor randomness. It cannot refuse an entry
-/// and must not panic. If it does not know the kind of an entry, it must stop the node by [`Halter::halt`](crate::world::Halter::halt) with
-/// [`Halt::UnknownEntry`](crate::halt::Halt::UnknownEntry).
+/// It must be deterministic: every replica must reach the same state, so it may use neither clock nor randomness. It must neither skip
+/// an entry nor panic.
 pub trait Machine: Send {
     /// Applies an entry. It gets all accepted batches with records, and all accepted command batches.
-    fn apply(&mut self, entry: CommittedEntry<'_>);
+    ///
+    /// # Errors
+    /// The machine cannot apply this entry. The log drops the machine, and goes on storing the entries of the partition.
+    fn apply(&mut self, entry: CommittedEntry<'_>) -> Result<(), ServiceFault>;
 
     /// Copies the current state, to be written later on another thread. No entry is applied during this call, so keep it short.
     fn freeze(&mut self) -> MachineImage;
@@ -70,13 +72,13 @@ pub trait Machine: Send {
     /// Checks whether [`Machine::install`] would accept this state.
     ///
     /// # Errors
-    /// What is wrong with the state. Any error but [`ContentError::Invalid`] halts the node.
+    /// What is wrong with the state. [`ContentError::Unknown`] halts the node.
     fn check(&self, state: &[u8], table: Option<&Table>) -> Result<(), ContentError>;
 
     /// Replaces the state. After an error, the old state is unchanged.
     ///
     /// # Errors
-    /// As [`Machine::check`].
+    /// As [`Machine::check`]. After [`ContentError::Incompatible`] the log drops the machine, as after an error of [`Machine::apply`].
     fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), ContentError>;
 
     /// Whether a start should skip this state, which another build has written, and apply the log instead. Once a retention has deleted
@@ -87,6 +89,13 @@ pub trait Machine: Send {
 
     /// Tells the machine the builds of its service. Called before any other method, and after each change of the cluster map.
     fn set_deployment(&mut self, _deployment: &Deployment) {}
+
+    /// Tells the machine where it can put rows that do not fit into memory. Called before it gets a state or an entry.
+    fn set_scratch_tables(&mut self, _tables: &ScratchTables) {}
+
+    /// Moves rows into a scratch table, if too many are in memory. Called after each entry of a replay, during which no checkpoint is
+    /// written. It may block on the disk.
+    fn limit_memory(&mut self) {}
 
     /// Whether some node could not install a state of this machine. Then purges wait, because a base may be sent to any node.
     fn is_ahead_of_peers(&self) -> bool {

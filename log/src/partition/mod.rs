@@ -33,14 +33,15 @@ mod members;
 mod quiet;
 mod read;
 mod retention;
+mod service;
 mod snapshot;
 mod subscribe;
 mod types;
 
 pub use append::{AppendOptions, Expect};
-pub use checkpoint::Table;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use checkpoint::table_of;
+pub use checkpoint::{ScratchTables, Table};
 pub use command_writer::{CommandWriter, WriteOutcome};
 pub use cursors::{CURSOR_NAME_BYTES, check_cursor_name};
 pub(crate) use cursors::{ChangeResult, Intent};
@@ -108,6 +109,8 @@ pub(crate) struct Core {
     topic: String,
     /// Where the replicas should be, the preferred leader first.
     order: Mutex<Arc<[NodeId]>>,
+    /// The replicas that must leave the leadership to others, because of their build of the service.
+    followers_only: Mutex<Vec<NodeId>>,
     voters: Arc<Voters>,
     host: Arc<NodeContext>,
     raft: Raft,
@@ -153,18 +156,28 @@ impl Partition {
         topic: String,
         order: Vec<NodeId>,
         options: FoldOptions,
-        machine: Option<Box<dyn Machine>>,
+        mut machine: Option<Box<dyn Machine>>,
         lacks_service: bool,
     ) -> Result<Self, Halt> {
+        let scratch = host.checkpoints.checkpoints().scratch_tables(id);
+        machine.iter_mut().for_each(|machine| machine.set_scratch_tables(&scratch));
         let applied = Arc::new(AppliedState::new(options, machine));
+        if lacks_service {
+            applied.set_lacks_machine();
+        }
+
         let wal = host.wal.partition(id);
         let name = format!("{topic}/{}", id.partition());
-        let restored = restore_checkpoint(&host, &wal, &applied, &name, lacks_service).await?;
+        let restored = restore_checkpoint(&host, &wal, &applied, &name).await?;
+        let at_checkpoint = applied.position();
 
         let log = LogStore::new(wal, CommitClock::new(host.node, host.vitals.telemetry.clone()));
         let machine = StateMachine::new(applied.clone(), log.clone(), host.checkpoints.checkpoints().clone());
         let replayed = machine.catch_up().await.map_err(|error| unreadable(&name, &error))?;
         let voters = machine.check_tail().await.map_err(|error| unreadable(&name, &error))?;
+
+        // Not before the replay has ended, because a new checkpoint would replace those of another state version.
+        host.checkpoints.watch(applied.clone(), log.wal().clone(), at_checkpoint);
 
         let voters = Arc::new(Voters::new(voters));
         let stream_floor = Arc::<StreamFloor>::default();
@@ -179,6 +192,7 @@ impl Partition {
             id,
             topic,
             order: Mutex::new(order.into()),
+            followers_only: Mutex::default(),
             voters,
             host,
             raft,
@@ -292,28 +306,19 @@ impl Partition {
     }
 }
 
-/// Installs the newest checkpoint of a partition in `applied`, and schedules further ones. Returns the last entry of that checkpoint.
+/// Installs the newest checkpoint of a partition in `applied`. Returns the last entry of that checkpoint.
 async fn restore_checkpoint(
     host: &NodeContext,
     wal: &PartitionLog,
     applied: &Arc<AppliedState>,
     name: &str,
-    lacks_service: bool,
 ) -> Result<Option<LogId>, Halt> {
     if wal.last() != wal.last_durable() {
         // openraft assumes that everything it finds is synced. After a restart it is, but not if the partition was
         // closed a moment ago.
         wal.flushed().await.map_err(|error| unreadable(name, &error))?;
     }
-    let restored = host.checkpoints.checkpoints().restore(wal, applied).map_err(|error| error.into_halt(name))?;
-
-    if lacks_service {
-        // New checkpoints would lack the state of the service, and the log could be purged up to one of them.
-        applied.stop_checkpoints();
-    } else {
-        host.checkpoints.watch(applied.clone(), wal.clone());
-    }
-    Ok(restored)
+    host.checkpoints.checkpoints().restore(wal, applied).map_err(|error| error.into_halt(name))
 }
 
 /// The halt reason for a partition whose files cannot be read when it opens.

@@ -331,11 +331,11 @@ impl Partition {
         let log = core.log.wal();
         let checkpoints = core.host.checkpoints.checkpoints();
         let backup = self.backup_position();
-        if core.applied.has_stopped_checkpoints() {
-            return Ok(Some(RetentionDelay::Storage("this node does not run the service".into())));
+        checkpoints.remove_before_base(log).await?;
+        if core.applied.lacks_machine() {
+            return Ok(Some(RetentionDelay::Storage("the service does not run on this node".into())));
         }
 
-        checkpoints.remove_before_base(log).await?;
         core.applied.forget_rejected_below(log.purged_durably().map_or(0, |purged| purged.index + 1));
         checkpoints.remove_excess_keys(core.id, &core.applied).await?;
 
@@ -352,7 +352,8 @@ impl Partition {
         if may_wait && checkpoints.is_base_held(core.id) {
             return Ok(Some(RetentionDelay::Replica));
         }
-        if !rules.is_low && core.applied.is_ahead_of_peers() {
+        // A build that waits for a majority keeps its log even on a low disk, so that its node can always go back.
+        if !(rules.is_low && self.may_lead()) && core.applied.is_ahead_of_peers() {
             return Ok(Some(RetentionDelay::Update));
         }
 

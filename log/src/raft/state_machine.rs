@@ -51,6 +51,7 @@ impl StateMachine {
         let end = self.log.committed_end().max(first);
         self.read(first..end, |entry| {
             self.apply_entry(entry);
+            self.applied.limit_memory();
         })
         .await?;
 

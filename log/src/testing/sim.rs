@@ -139,6 +139,11 @@ impl Sim {
         self.universe().halted(node)
     }
 
+    /// Why a service has stopped on the node since its last start, if one has: its code could not apply the log.
+    pub fn stopped_service(&self, node: NodeId) -> Option<String> {
+        self.universe().stopped_service(node)
+    }
+
     /// Ends the node as `kill -9` does: its tasks are dropped, its locks released, its connections reset. The written
     /// data stays. Has no effect on a dead node.
     pub fn kill(&self, node: NodeId) {

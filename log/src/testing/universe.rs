@@ -11,7 +11,7 @@ use super::{
     trace::Trace,
     views::{self, SimViews, StoreSet},
 };
-use crate::{halt::Halt, id::NodeId, world::Env};
+use crate::{decoding::ServiceFault, halt::Halt, id::NodeId, world::Env};
 use std::{
     collections::BTreeMap,
     fmt,
@@ -98,6 +98,8 @@ pub(super) enum Death {
 struct Machine {
     life: Arc<Life>,
     halted: Option<Halt>,
+    /// Why the first service has stopped since the last start.
+    stopped_service: Option<String>,
     powered: bool,
     counters: NodeCounters,
     storage: Arc<Mutex<Storage>>,
@@ -174,6 +176,7 @@ impl Universe {
         let machine = machines.entry(node).or_insert_with(|| Machine {
             life: Life::begin(node, 1, clock.clone()),
             halted: None,
+            stopped_service: None,
             powered: true,
             counters: NodeCounters::default(),
             storage: Arc::new(Mutex::new(Storage::new(
@@ -193,6 +196,15 @@ impl Universe {
 
     pub(super) fn halted(&self, node: NodeId) -> Option<Halt> {
         self.machine(node, |machine| machine.halted.clone())
+    }
+
+    pub(super) fn stopped_service(&self, node: NodeId) -> Option<String> {
+        self.machine(node, |machine| machine.stopped_service.clone())
+    }
+
+    pub(super) fn note_stopped_service(&self, life: &Life, fault: &ServiceFault) {
+        self.trace().event(format_args!("{life} stops a service: {fault}"));
+        self.machine(life.node, |machine| _ = machine.stopped_service.get_or_insert_with(|| fault.to_string()));
     }
 
     pub(super) fn counters(&self, node: NodeId) -> NodeCounters {
@@ -294,6 +306,7 @@ impl Universe {
         self.machine(node, |machine| {
             machine.life = life.clone();
             machine.halted = None;
+            machine.stopped_service = None;
             machine.powered = true;
         });
         self.trace().event(format_args!("{life} begins"));

@@ -154,7 +154,7 @@ impl ViewSource {
     /// would not match the log after a power cut.
     pub(super) fn ready(&self) -> u64 {
         let durable = self.log.last_durable().map_or(0, |id| id.index + 1);
-        self.applied.next_index().min(durable)
+        self.applied.machine_next_index().min(durable)
     }
 
     /// Processes entries of about `max_bytes` and returns their size. `progress` always matches the changes in

@@ -3,7 +3,7 @@
 //! openraft spawns and sleeps through functions that take no `self`, so the scheduler cannot be a part of [`Env`](super::Env).
 //! Like a tokio runtime, it is found through a thread-local.
 use super::Instant;
-use crate::halt::Halt;
+use crate::{decoding::ServiceFault, halt::Halt};
 use futures::future::BoxFuture;
 use std::cell::Cell;
 
@@ -23,6 +23,14 @@ pub(crate) trait Scheduler {
 
     /// Marks that node as dead.
     fn halt(&self, reason: Halt);
+
+    /// Records that a service has stopped on the current node.
+    fn note_stopped_service(&self, fault: &ServiceFault);
+}
+
+/// Tells a simulation that a service has stopped on the current node. Nothing else would show it after the node is killed.
+pub(crate) fn note_stopped_service(fault: &ServiceFault) {
+    simulation().into_iter().for_each(|scheduler| scheduler.note_stopped_service(fault));
 }
 
 thread_local! {

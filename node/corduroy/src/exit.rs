@@ -40,7 +40,6 @@ Exit codes:
    72  a node halted: DATA_LOSS, its data is lost or an older copy; never reuse its id
    73  a node halted: WRONG_IDENTITY, the data directory belongs to another node or cluster
    74  a node halted: UNKNOWN_ENTRY, the log holds an entry of a kind this build does not know
-   75  a node halted: DIVERGED, its state of a service differs from the leader's at the same entry
    76  a node halted: INCOMPATIBLE_BUILD, its build does not fit the data. Also of `rehearse`
   130  stopped at once by a second Ctrl-C";
 
@@ -54,7 +53,6 @@ pub fn halt_name(code: i32) -> Option<&'static str> {
         Halt::DataLoss(none()),
         Halt::WrongIdentity(none()),
         Halt::UnknownEntry(none()),
-        Halt::Diverged(none()),
         Halt::IncompatibleBuild(none()),
     ];
     halts.iter().find(|halt| halt.exit_code() == code).map(Halt::name)

@@ -157,10 +157,16 @@ async fn teams_update_and_stop_their_nodes_independently() -> Result<(), Failure
     }
     until("a refund", async || status_of(cluster, 1, "POST", "/refunds/ada").await == Some(200)).await;
     deploy(cluster, &[5], OLD_BILLING).await?;
-    let halt = timeout(TEST_TIMEOUT, cluster.node_failure()).await.expect("node 5 halts").to_string();
-    assert!(halt.contains("node 5") && halt.contains("INCOMPATIBLE_BUILD"), "{halt}");
+    let admin_of_billing = cluster.node(4).admin();
+    let status = || run(BILLING, &["status", "--admin", &admin_of_billing]).1;
+    until("a stop", async || status().contains("nodes 4, 6 run that build")).await;
+    let text = status();
+    assert!(
+        text.contains("service billing has stopped on node 5") && text.contains("has used event format 2"),
+        "{text}"
+    );
 
-    for node in [4, 6] {
+    for node in [4, 5, 6] {
         cluster.kill(node).await?;
     }
     load.goes_on().await;

@@ -2,7 +2,7 @@
 //! event of another service takes effect once, every timer fires once, and all replicas have the same state.
 use super::checkouts::run_seeds;
 use bytes::Bytes;
-use corduroy_log::{AccessGrant, Calls, CommandBatch, Halt, NewRecord, NewTopic, NodeId, testing::SimCluster};
+use corduroy_log::{AccessGrant, Calls, CommandBatch, NewRecord, NewTopic, NodeId, testing::SimCluster};
 use corduroy_proto::runtime::{self as pb, DeadLetter, query_call::What};
 use corduroy_runtime::{
     calls::{CommandError, CommandOptions, Services},
@@ -536,7 +536,7 @@ fn repeated_answer_has_no_offset_that_may_be_lost() {
 /// R48, R60: a node does not skip what its build does not know in the effects of a batch: a step of another kind, or a
 /// new field of a known step.
 #[test]
-fn unknown_step_kind_halts_the_nodes_that_apply_it() {
+fn unknown_step_kind_stops_the_service() {
     // Steps are field 1, and there is no field 31 yet.
     let nothing_else = [1 << 3 | 2, 3, 0xf8, 1, 7];
     let read = corduroy_proto::runtime::Effects::decode(&nothing_else[..]).unwrap();
@@ -549,13 +549,13 @@ fn unknown_step_kind_halts_the_nodes_that_apply_it() {
     let read = corduroy_proto::runtime::Effects::decode(&more[..]).unwrap();
     assert_eq!(read.steps, [timer], "it decodes without the unknown field");
     for effects in [nothing_else.to_vec(), more] {
-        assert_batch_halts_nodes(Till::NAME, CommandBatch { effects: effects.into(), ..CommandBatch::default() });
+        assert_batch_stops_service(Till::NAME, CommandBatch { effects: effects.into(), ..CommandBatch::default() });
     }
 }
 
 /// R48, R60: a node does not skip an event of an unknown kind.
 #[test]
-fn unknown_event_kind_halts_the_nodes_that_apply_it() {
+fn unknown_event_kind_stops_the_service() {
     let event = [15 << 3, 7];
     assert_eq!(
         corduroy_shop_proto::payment::Event::decode(&event[..]).unwrap().event,
@@ -569,14 +569,14 @@ fn unknown_event_kind_halts_the_nodes_that_apply_it() {
     };
     let effects = corduroy_proto::runtime::Effects { steps: vec![step], ..Default::default() };
     let events = vec![NewRecord { key: Some("1".into()), ..NewRecord::new(event.to_vec()) }];
-    assert_batch_halts_nodes(
+    assert_batch_stops_service(
         Payment::NAME,
         CommandBatch { effects: effects.encode_to_vec().into(), events, ..CommandBatch::default() },
     );
 }
 
-/// Writes a batch at the leader of a service's partition 0, and asserts that the nodes that apply it halt.
-fn assert_batch_halts_nodes(service: &'static str, batch: CommandBatch) {
+/// Writes a batch at the leader of a service's partition 0, and asserts that the service stops there on all nodes.
+fn assert_batch_stops_service(service: &'static str, batch: CommandBatch) {
     ServiceSim::seed(1).run(async |sim| {
         let shop = sim.cluster(3, |node| node.service(Till).service(Ledger).service_with(Payment, 4)).await;
         shop.rest().await;
@@ -586,15 +586,15 @@ fn assert_batch_halts_nodes(service: &'static str, batch: CommandBatch) {
             let term = partition.await_leadership().await.expect("it leads");
             partition.command_writer(term).await.write(batch).await?.await
         });
-        // The leader applies it first, and halts before it answers.
-        proposed.await.unwrap_err();
+        proposed.await.unwrap().unwrap();
         sim.sleep(5 * SECOND).await;
-        // The third node has no majority left that could commit the batch, so it does not apply it.
-        let halted: Vec<_> = (1..=3).filter_map(|node| Some((node, sim.world().halted(node)?))).collect();
-        assert!(halted.len() == 2 && halted.iter().any(|(node, _)| *node == leader), "{halted:?}");
-        for (node, halt) in halted {
-            assert!(matches!(&halt, Halt::UnknownEntry(what) if what.contains(service)), "node {node}: {halt}");
+
+        for node in 1..=3 {
+            let why = sim.world().stopped_service(node);
+            assert!(why.as_ref().is_some_and(|why| why.contains(service)), "node {node}: {why:?}");
         }
+        assert_eq!(shop.logs().running(), [1, 2, 3]);
+        shop.ready().await;
     });
 }
 

@@ -2,6 +2,7 @@
 mod activities;
 mod checkout_replicas;
 mod checkouts;
+mod deploys;
 mod engine;
 mod log_time;
 mod retention;

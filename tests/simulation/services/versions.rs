@@ -1,6 +1,9 @@
 //! Two builds of a service side by side, in virtual time (R59, R60).
 use corduroy::{App, CodecError, Storable as _};
-use corduroy_log::{Consistency, Halt, NodeId, Retention, RetentionDelay, testing::rounds};
+use corduroy_log::{
+    Consistency, NodeId, Retention, RetentionDelay,
+    testing::{Probe, rounds},
+};
 use corduroy_runtime::{
     config::{ServiceConfig, StateLimits},
     service::{Aggregate, Contract, Decide, IndexKey, IndexQuery, Refusal},
@@ -33,7 +36,7 @@ impl<const BUILD: u32> Contract for Sums<BUILD> {
 impl<const BUILD: u32> Aggregate for Sums<BUILD> {
     const STATE_VERSION: u32 = if BUILD == 2 { 2 } else { 1 };
     const EVENT_FORMAT: u32 = <Self as Aggregate>::STATE_VERSION;
-    const INDEXES: &'static [&'static str] = &["count"];
+    const INDEXES: &'static [&'static str] = &["count", "sum"];
 
     fn decide(&self, _: &Fields, amount: u64, cx: &mut Decide<Self>) -> Result<(), Refusal> {
         if amount == NEW && !(BUILD == 2 && cx.use_format(2)) {
@@ -60,7 +63,7 @@ impl<const BUILD: u32> Aggregate for Sums<BUILD> {
     }
 
     fn index(fields: &Fields) -> Vec<IndexKey> {
-        Vec::from_iter(fields.get("count").map(|count| IndexKey::new("count", *count)))
+        ["count", "sum"].into_iter().filter_map(|name| Some(IndexKey::new(name, *fields.get(name)?))).collect()
     }
 }
 
@@ -115,10 +118,15 @@ async fn stop(cluster: &SimServices, node: NodeId) {
     cluster.kill(node);
 }
 
-async fn deploy<const BUILD: u32>(cluster: &SimServices, node: NodeId) {
+/// Restarts a node with a build that does not let it become ready.
+async fn deploy_bad<const BUILD: u32>(cluster: &SimServices, node: NodeId) {
     stop(cluster, node).await;
     cluster.deploy(node, |node| node.service(Sums::<BUILD>).config(config())).await;
     cluster.logs().sim().sleep(2 * SECOND).await;
+}
+
+async fn deploy<const BUILD: u32>(cluster: &SimServices, node: NodeId) {
+    deploy_bad::<BUILD>(cluster, node).await;
     cluster.ready().await;
 }
 
@@ -141,18 +149,23 @@ async fn add(cluster: &SimServices, key: &str, amount: u64) -> Option<Fields> {
     cluster.command::<Sums<1>>(key, &amount).await.ok().map(|answer| answer.value)
 }
 
+/// Asserts that the service has stopped on this node alone, and that all nodes run.
 #[track_caller]
-fn assert_only_halted(cluster: &SimServices, node: NodeId, text: &str) {
-    let halt = cluster.logs().sim().halted(node);
-    assert!(matches!(&halt, Some(Halt::IncompatibleBuild(why)) if why.contains(text)), "{halt:?}");
-    assert_eq!(cluster.logs().running().len(), 2);
+fn assert_only_stopped(cluster: &SimServices, node: NodeId, text: &str) {
+    let stops = [1, 2, 3].map(|node| cluster.logs().sim().stopped_service(node));
+    let has_text = stops[node as usize - 1].as_ref().is_some_and(|why| why.contains(text));
+    assert!(has_text && stops.iter().flatten().count() == 1, "{stops:?}");
+    assert_eq!(cluster.logs().running(), [1, 2, 3]);
 }
 
 #[test]
 fn new_state_version_is_rebuilt_and_can_be_rolled_back() {
     ServiceSim::seed(1).run(async |sim| {
         let cluster = &start(sim).await;
-        for node in 1..=3 {
+        add(cluster, "a", 5).await;
+        add(cluster, "a", 5).await;
+        deploy::<2>(cluster, 1).await;
+        for node in 2..=3 {
             add(cluster, "a", 5).await;
             deploy::<2>(cluster, node).await;
             elect(cluster, node).await;
@@ -176,14 +189,14 @@ fn new_event_format_is_used_once_every_node_supports_it() {
         deploy::<2>(cluster, 1).await;
         deploy::<2>(cluster, 2).await;
         cluster.kill(3);
-        assert_eq!(add(cluster, "a", NEW).await, None, "node 3 would halt");
+        assert_eq!(add(cluster, "a", NEW).await, None, "node 3 could not read it");
         deploy::<2>(cluster, 3).await;
         cluster.kill(1);
         assert_eq!(add(cluster, "a", NEW).await.unwrap()["sum"], NEW);
         // The first time it finds the event, and the second time a checkpoint.
         for _ in 0..2 {
-            deploy::<1>(cluster, 1).await;
-            assert_only_halted(cluster, 1, "has used event format 2");
+            deploy_bad::<1>(cluster, 1).await;
+            assert_only_stopped(cluster, 1, "has used event format 2");
             deploy::<2>(cluster, 1).await;
         }
         cluster.rest().await;
@@ -192,28 +205,134 @@ fn new_event_format_is_used_once_every_node_supports_it() {
 }
 
 #[test]
-fn build_with_an_unraised_version_halts_as_leader_and_as_follower() {
-    for leader in [1, 2] {
-        ServiceSim::seed(3).run(async |sim| {
-            let cluster = &start(sim).await;
+fn majority_with_an_unraised_version_stops_and_the_old_build_leads() {
+    ServiceSim::seed(3).run(async |sim| {
+        let cluster = &start(sim).await;
+        add(cluster, "a", 1).await;
+        deploy::<3>(cluster, 1).await;
+        deploy::<3>(cluster, 2).await;
+        elect(cluster, 1).await;
+
+        add(cluster, "b", RARE).await;
+        sim.sleep(SECOND).await;
+        let why = sim.world().stopped_service(1).unwrap();
+        assert!(why.starts_with("a follower reports") && why.contains("STATE_VERSION: u32 = 2"), "{why}");
+
+        assert_eq!(add(cluster, "a", 1).await.unwrap()["sum"], 2);
+        sim.sleep(5 * SECOND).await;
+        assert!(sim.world().stopped_service(2).is_some_and(|why| why.contains("the state hash is")));
+
+        deploy_bad::<1>(cluster, 1).await;
+        deploy::<1>(cluster, 2).await;
+        cluster.rest().await;
+        assert_eq!(cluster.aggregates::<Sums<1>>(1).await["b"]["sum"], RARE);
+
+        // The new build had indexed another sum.
+        for node in 1..=2 {
+            let query = IndexQuery::equal("sum", RARE);
+            let find = async move |services: Services| services.find::<Sums<1>>(&query, |_| Consistency::Stale).await;
+            assert_eq!(cluster.on(node, find).await.unwrap().unwrap().rows.len(), 1, "the index of node {node}");
+        }
+    });
+}
+
+#[test]
+fn elected_node_with_a_new_build_hands_over_before_it_decides() {
+    ServiceSim::seed(6).run(async |sim| {
+        let cluster = &start(sim).await;
+        cluster.deploy(1, |node| node.service(Signed)).await;
+        sim.sleep(2 * SECOND).await;
+
+        // Only node 1 has the last entry when the leader dies, so Raft can elect no other node.
+        let leader = cluster.leader::<Sums<1>>("a").await;
+        let other = 5 - leader;
+        cluster.kill(other);
+        add(cluster, "a", 1).await;
+        cluster.kill(leader);
+        cluster.restart(other).await;
+
+        assert_eq!(add(cluster, "a", 1).await.unwrap()["sum"], 2);
+        assert_eq!(cluster.leader::<Sums<1>>("a").await, other);
+        assert_eq!(sim.world().stopped_service(other), None);
+    });
+}
+
+#[test]
+fn stopped_replica_votes_and_takes_the_snapshot_of_its_leader() {
+    ServiceSim::seed(7).run(async |sim| {
+        let cluster = &start(sim).await;
+        let short = Retention { age: Some(10 * SECOND), bytes: None };
+        cluster.logs().on(1, async move |log| log.set_retention(NAME, short).await).await.unwrap().unwrap();
+        add(cluster, "a", 1).await;
+        stop(cluster, 1).await;
+        for _ in 0..2 {
             add(cluster, "a", 1).await;
-            deploy::<3>(cluster, 1).await;
-            elect(cluster, leader).await;
-            add(cluster, "a", RARE).await;
-            sim.sleep(SECOND).await;
-            assert_only_halted(cluster, 1, "STATE_VERSION: u32 = 2");
-            assert_eq!(sim.world().halted(1).unwrap().detail().starts_with("a follower reports"), leader == 1);
-            assert_eq!(add(cluster, "a", 1).await.unwrap()["sum"], RARE + 2);
-            deploy::<1>(cluster, 1).await;
-            cluster.restart(2).await;
-            cluster.rest().await;
-            assert_eq!(cluster.logs().running(), [1, 2, 3]);
+            sim.sleep(30 * SECOND).await;
+        }
+
+        cluster.deploy(1, |node| node.service(NewField)).await;
+        sim.sleep(5 * SECOND).await;
+        assert_only_stopped(cluster, 1, "its fields have changed");
+        assert!(cluster.logs().log(1).unwrap().partition(NAME, 0).unwrap().info().start > 0, "it has got a snapshot");
+        let readiness = cluster.logs().on(1, async |log| log.readiness()).await.unwrap();
+        assert!(readiness.iter().any(|check| check.name == "service sums" && !check.ok), "{readiness:?}");
+
+        cluster.kill(2);
+        assert_eq!(add(cluster, "a", 1).await.unwrap()["sum"], 4, "nodes 1 and 3 are a majority");
+        assert_eq!(cluster.aggregates::<Sums<1>>(1).await["a"]["sum"], 4, "node 1 asks node 3");
+        deploy::<1>(cluster, 1).await;
+        cluster.kill(3);
+        cluster.restart(2).await;
+        assert_eq!(add(cluster, "a", 1).await.unwrap()["sum"], 5);
+    });
+}
+
+#[test]
+fn rebuild_and_migration_keep_few_aggregates_in_memory() {
+    for retention in [Retention::ALL, Retention { age: Some(10 * SECOND), bytes: None }] {
+        ServiceSim::seed(8).run(async |sim| {
+            let cluster = &start(sim).await;
+            cluster.logs().on(1, async move |log| log.set_retention(NAME, retention).await).await.unwrap().unwrap();
+            for key in 0..300 {
+                add(cluster, &key.to_string(), 1).await;
+            }
+            sim.sleep(3 * SECOND).await;
+            add(cluster, "last", 1).await;
+            sim.sleep(30 * SECOND).await;
+
+            // All aggregates have more than 6000 bytes. The first checkpoint comes later.
+            deploy::<2>(cluster, 1).await;
+            assert!(cluster.bytes_in_memory(1) < 1500, "{retention:?}: {}", cluster.bytes_in_memory(1));
+
+            let states = cluster.aggregates::<Sums<2>>(1).await;
+            assert_eq!((states.len(), states["7"]["count"]), (301, if retention == Retention::ALL { 1 } else { 100 }));
+            add(cluster, "last", 1).await;
+            deploy::<2>(cluster, 1).await;
+            assert_eq!(cluster.aggregates::<Sums<2>>(1).await["7"], states["7"], "from its first checkpoint");
         });
     }
 }
 
 #[test]
-fn new_field_without_a_new_version_halts_the_node_at_its_start() {
+fn failed_rebuild_leaves_the_checkpoints_of_the_old_build() {
+    ServiceSim::seed(9).run(async |sim| {
+        let cluster = &start(sim).await;
+        for amount in [1, 1, 1, u64::MAX / 2 + 1] {
+            add(cluster, "a", amount).await;
+        }
+        stop(cluster, 1).await;
+
+        cluster.deploy(1, |node| node.service(Signed)).await;
+        sim.sleep(30 * SECOND).await;
+        assert_only_stopped(cluster, 1, "cannot read the event at offset 3");
+
+        deploy::<1>(cluster, 1).await;
+        assert!(Probe::new(cluster.logs().log(1).unwrap().partition(NAME, 0).unwrap()).restored().is_some());
+    });
+}
+
+#[test]
+fn new_field_without_a_new_version_stops_the_service_at_its_start() {
     for (has_checkpoint, text) in [(true, "its fields have changed"), (false, "the state hash is")] {
         ServiceSim::seed(4).run(async |sim| {
             let cluster = &start(sim).await;
@@ -224,7 +343,7 @@ fn new_field_without_a_new_version_halts_the_node_at_its_start() {
             }
             cluster.deploy(1, |node| node.service(NewField)).await;
             sim.sleep(3 * SECOND).await;
-            assert_only_halted(cluster, 1, text);
+            assert_only_stopped(cluster, 1, text);
             deploy::<1>(cluster, 1).await;
             assert_eq!(cluster.aggregates::<Sums<1>>(1).await["a"]["sum"], 1);
         });
@@ -272,8 +391,8 @@ fn replicas_that_migrate_at_different_entries_become_equal() {
         }
         add_and_purge(10, 1).await;
         cluster.rest().await;
-        deploy::<1>(cluster, 3).await;
-        assert_only_halted(cluster, 3, "the events before it are deleted");
+        deploy_bad::<1>(cluster, 3).await;
+        assert_only_stopped(cluster, 3, "the events before it are deleted");
     });
 }
 
@@ -287,7 +406,7 @@ fn simulation_of_an_update_finds_an_unraised_version() {
     let counts_all = |end: &corduroy_runtime::testing::End<()>| assert_eq!(end.states::<Sums<2>>()["a"]["count"], 6);
     simulate(App::new("new").service(Sums::<2>)).invariant("all are counted", counts_all).seeds(3).run();
     let report = simulate(App::new("new").service(Sums::<3>)).try_run().unwrap_err().to_string();
-    assert!(report.contains("INCOMPATIBLE_BUILD") && report.contains("gets the new build"), "{report}");
+    assert!(report.contains("STATE_VERSION") && report.contains("gets the new build"), "{report}");
 }
 
 /// A build whose events the others cannot read. It does not ask `use_format`.

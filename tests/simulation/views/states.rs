@@ -1,7 +1,7 @@
 //! The view of states: lookups must match the state of the machine, even after damage to the view.
 use super::{property::Random, *};
 use corduroy_log::{
-    CommittedEntry, ContentError, LogError, Machine, MachineFactory, MachineImage, Table, testing::rounds,
+    CommittedEntry, ContentError, LogError, Machine, MachineFactory, MachineImage, ServiceFault, Table, testing::rounds,
 };
 use std::sync::{
     Arc, Mutex,
@@ -71,8 +71,9 @@ impl IndexedState for Latest {
 struct StateApplier(Arc<Latest>);
 
 impl Machine for StateApplier {
-    fn apply(&mut self, entry: CommittedEntry<'_>) {
+    fn apply(&mut self, entry: CommittedEntry<'_>) -> Result<(), ServiceFault> {
         self.0.take(entry.batch.decode(entry.base).unwrap());
+        Ok(())
     }
 
     fn freeze(&mut self) -> MachineImage {

@@ -207,10 +207,11 @@ impl Run {
     }
 }
 
-/// Returns a halted node and its reason, unless it was removed from the cluster.
+/// Returns a node that has halted or has stopped a service, with the reason. A removed node does not count.
 pub(super) fn halted(sim: &Sim) -> Option<String> {
-    super::faults::MACHINES.into_iter().find_map(|node| match sim.halted(node)? {
-        Halt::Removed(_) => None,
-        halt => Some(format!("node {node} halts: {halt}")),
+    super::faults::MACHINES.into_iter().find_map(|node| match sim.halted(node) {
+        Some(Halt::Removed(_)) => None,
+        Some(halt) => Some(format!("node {node} halts: {halt}")),
+        None => Some(format!("node {node} stops a service: {}", sim.stopped_service(node)?)),
     })
 }

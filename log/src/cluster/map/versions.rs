@@ -5,9 +5,9 @@
 //!   each node registers what its build can read ──▶ the leader of `_cluster/0` raises the cluster's protocol to the
 //!   lowest of all nodes ──▶ nodes may write what is new in it, and a build that does not know it halts
 //! ```
-use super::Map;
-use crate::id::NodeId;
-use corduroy_proto::v1::ServiceBuild;
+use super::{Map, PartitionPlan};
+use crate::{deployment::ReplicaBuilds, id::NodeId};
+use corduroy_proto::v1::{NodeRegistered, ServiceBuild};
 use std::collections::BTreeMap;
 
 /// The protocol version that every cluster begins with. It must be equal in all builds, because maps depend on it.
@@ -44,6 +44,55 @@ impl Map {
     pub(crate) fn check_protocol(&self, known: u32) -> Result<(), OutdatedBuild> {
         let used = self.protocol();
         if used > known { Err(OutdatedBuild { used, known }) } else { Ok(()) }
+    }
+
+    /// The builds that `nodes` have for a partition of a service. `own` is the registration of the node that asks, which may be newer
+    /// than the one in the map.
+    pub(crate) fn replica_builds(
+        &self,
+        service: &str,
+        partition: u32,
+        nodes: &[NodeId],
+        own: &NodeRegistered,
+    ) -> ReplicaBuilds {
+        let mut builds = ReplicaBuilds::default();
+        let Some(deployment) = self.deployments.get(service) else { return builds };
+
+        for known in nodes.iter().filter_map(|node| if *node == own.id { Some(own) } else { self.registration(*node) })
+        {
+            let Some(build) = known.builds.iter().find(|build| build.service == service) else { continue };
+            match known.stopped.iter().any(|stop| stop.service == service && stop.partition == partition) {
+                true => builds.stopped.push(deployment.rank(build)),
+                false => _ = builds.running.insert(known.id, deployment.rank(build)),
+            }
+        }
+        builds
+    }
+
+    /// The nodes with a replica of a service's partition that must not lead it (R81). `own` is as in [`Map::replica_builds`].
+    pub(crate) fn followers_only(
+        &self,
+        service: &str,
+        partition: u32,
+        plan: &PartitionPlan,
+        own: &NodeRegistered,
+    ) -> Vec<NodeId> {
+        if !self.deployments.contains_key(service) {
+            return Vec::new();
+        }
+
+        // A replica that moves away may lead, but is not counted.
+        let hosts = self.replica_builds(service, partition, &Vec::from_iter(plan.hosts.clone()), own);
+        let counted = self.replica_builds(service, partition, plan.order(), own);
+        let may_lead = |node: &NodeId| hosts.running.get(node).is_some_and(|rank| counted.may_lead(*rank));
+        plan.hosts.iter().copied().filter(|node| !may_lead(node)).collect()
+    }
+
+    /// The nodes that run a build.
+    pub(crate) fn nodes_with_build(&self, id: u64) -> Vec<NodeId> {
+        let has_build =
+            |node: &&NodeRegistered| self.is_active(node.id) && node.builds.iter().any(|build| build.id == id);
+        self.nodes.values().filter(has_build).map(|node| node.id).collect()
     }
 
     /// Makes the deployments of the services match the registrations.

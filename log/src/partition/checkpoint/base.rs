@@ -190,6 +190,11 @@ impl Checkpoints {
             replay_entries(&log, applied, &scratch, index)?;
             scratch.drop_forgotten_keys(applied, |entries| keys_in_conditions(&log, entries))?;
 
+            if let Some(fault) = scratch.service_fault() {
+                applied.forbid_replays();
+                return Err(io::Error::other(fault.clone()));
+            }
+
             let image = scratch.image().expect("it has a base or an entry");
             let index = image.reached().index;
             if !store.read_summaries(partition)?.iter().any(|at| at.last.index == index) {
@@ -367,6 +372,7 @@ fn replay_entries(log: &PartitionLog, applied: &AppliedState, scratch: &AppliedS
 
         for entry in entries {
             scratch.apply_stored(entry).map_err(io::Error::other)?;
+            scratch.limit_memory();
         }
     }
     Ok(())
@@ -399,6 +405,11 @@ fn prepare_base(
 ) -> io::Result<Base> {
     let partition = log.id();
     let mut state = verify_for_base(store, log, index)?;
+    // A crash after a rebuild can leave such a checkpoint behind.
+    if applied.prefers_replay(&state) {
+        store.reject(partition, index);
+        return Err(io::Error::other(ReadError::OtherVersion));
+    }
 
     // A checkpoint has an archive already if the node stopped before its purge.
     if state.archive.take().is_some() {

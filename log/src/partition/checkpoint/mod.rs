@@ -27,6 +27,7 @@ mod base;
 pub(crate) mod file;
 mod names;
 mod schedule;
+mod scratch;
 mod store;
 mod summary;
 mod table;
@@ -37,6 +38,7 @@ pub(crate) use base::{BaseImage, OfflineCheckpoints, UnreadableCheckpoint, snaps
 pub(super) use file::MAX_BODY as MAX_CHECKPOINT_BYTES;
 pub(crate) use file::Owner;
 pub(crate) use schedule::{Policy, Scheduler};
+pub use scratch::ScratchTables;
 pub(crate) use store::ReceivedSnapshot;
 pub(crate) use summary::CheckpointSummary;
 pub use table::Table;
@@ -114,9 +116,8 @@ impl Checkpoints {
         self.restore_base(log, applied, restored)?;
 
         if is_rebuilt {
+            // They stay until the next checkpoint is written. So if the rebuild fails, the other version can start from them.
             tracing::info!(partition = %log.id(), "rebuilding the state from the log: its checkpoints are of another version");
-            // Otherwise a later start could make one of those checkpoints the base.
-            self.store.remove_unneeded(log.id());
         }
 
         Ok(restored.map(|restored| restored.last))
@@ -218,7 +219,7 @@ impl Checkpoints {
     ) -> io::Result<T> {
         let applied = applied.clone();
         let run = move |store: &Store| match applied.has_stopped_checkpoints() {
-            true => Err(io::Error::other("the replica has left this node, or its service does not run here")),
+            true => Err(io::Error::other("the replica has left this node")),
             false => work(store, &applied),
         };
         self.run(run).await

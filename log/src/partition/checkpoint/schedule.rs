@@ -6,7 +6,7 @@
 use super::Checkpoints;
 use crate::{
     id::PartitionId,
-    partition::{AppliedState, fold::ImageEnd},
+    partition::{AppliedState, applied::AppliedPosition, fold::ImageEnd},
     wal::{PartitionLog, Wal},
     world::{self, Instant},
 };
@@ -71,7 +71,7 @@ impl WatchedPartition {
     fn since(&self, segment: u64) -> SinceCheckpoint {
         let position = self.applied.position();
         SinceCheckpoint {
-            changed: position.last.map(|id| id.index) > self.index,
+            changed: position.last.map(|id| id.index) > self.index && !self.applied.lacks_machine(),
             bytes: position.batch_bytes.saturating_sub(self.bytes),
             elapsed: self.at.elapsed(),
             sealed: segment > self.segment,
@@ -111,9 +111,8 @@ impl Scheduler {
         self.inner.watched.lock().expect("no panic while it is locked")
     }
 
-    /// Adds a partition whose applied state is that of its last checkpoint.
-    pub(crate) fn watch(&self, applied: Arc<AppliedState>, log: PartitionLog) {
-        let position = applied.position();
+    /// Adds a partition whose last checkpoint is at `position`.
+    pub(crate) fn watch(&self, applied: Arc<AppliedState>, log: PartitionLog, position: AppliedPosition) {
         let segment = self.inner.wal.stats().segment;
         let at = Instant::now();
         let index = position.last.map(|id| id.index);

@@ -496,6 +496,22 @@ impl Store {
         self.read_table_back(partition, index)
     }
 
+    /// Writes a table that has no name in the directory. It is not synced, because it ends with the process.
+    pub(super) fn write_scratch_table(
+        &self,
+        partition: PartitionId,
+        rows: &mut dyn Iterator<Item = (Bytes, Bytes)>,
+    ) -> io::Result<Table> {
+        let path = FileName::unfinished(&self.table_path(partition, table::SCRATCH_INDEX));
+        let file = self.create_unfinished(&path).map_err(io::Error::other)?;
+        self.disk.remove_file(&path)?;
+        table::write(&*file, &self.owner, partition, table::SCRATCH_INDEX, rows)?;
+
+        let halter = self.halter.clone();
+        let failed = Box::new(move |_, reason: Halt| halter.iter().for_each(|halter| halter.halt(reason.clone())));
+        Table::open(file, &self.owner, partition, table::SCRATCH_INDEX, failed).map_err(io::Error::other)
+    }
+
     /// Reads all of a new table, and removes it if it does not verify.
     fn read_table_back(&self, partition: PartitionId, index: u64) -> Result<Table, WriteError> {
         self.files().entry(partition).or_default().tables.insert(index);

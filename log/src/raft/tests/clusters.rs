@@ -1,7 +1,7 @@
 //! What openraft leaves to its user, in clusters in virtual time. An update of openraft can change each of these silently.
 use crate::{
     CLUSTER_TOPIC, CommittedEntry, Consistency, ContentError, Log, Machine, MachineFactory, MachineImage, NewRecord,
-    NewTopic, NodeId, PartitionId, Table,
+    NewTopic, NodeId, PartitionId, ServiceFault, Table,
     partition::bounds_request,
     testing::{Sim, SimCluster},
 };
@@ -81,8 +81,9 @@ struct ReadGauge {
 }
 
 impl Machine for ReadGauge {
-    fn apply(&mut self, _: CommittedEntry<'_>) {
+    fn apply(&mut self, _: CommittedEntry<'_>) -> Result<(), ServiceFault> {
         self.readings.lock().unwrap().push((self.node, self.sim.node_stats(self.node).read_bytes));
+        Ok(())
     }
 
     fn freeze(&mut self) -> MachineImage {

@@ -59,7 +59,8 @@ fn truncated_entry_of_a_log_with_a_deadline_is_erased() {
         commit(&log, 20).await;
         append(&log, vec![payload_entry(1, 1, b"secret".to_vec())]).await.unwrap();
         log.truncate_after(Some(0)).await.unwrap();
-        let is_on_disk = || sim.copy_disk(1).files().any(|file| String::from_utf8_lossy(file.content).contains("secret"));
+        let is_on_disk =
+            || sim.copy_disk(1).files().any(|file| String::from_utf8_lossy(file.content).contains("secret"));
         assert!(is_on_disk());
         sim.sleep(3 * SETTLE).await;
         assert!(!is_on_disk());

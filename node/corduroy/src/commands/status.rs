@@ -22,7 +22,7 @@ const MAX_REASONS: usize = 5;
 
 /// Show whether the cluster is healthy, what is wrong, and what helps.
 ///
-/// It is healthy if every node is ready and has disk space, and every partition has a leader. Warnings are about links that are broken or slow, slow disks,
+/// It is healthy if every node is ready and has disk space, every partition has a leader, and no service has stopped. Warnings are about links that are broken or slow, slow disks,
 /// consumers that are five minutes behind, disks that will be full within a week, a backup that is older than a day, and leaders that have
 /// failed in the last hour. One reachable node is enough.
 ///
@@ -41,7 +41,7 @@ JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"htt
 \"partitions\":[{\"topic\",\"partition\",\"leader\",\"term\",\"replicas\",\"startOffset\",\"endOffset\"}], \
 \"subscriptions\":[{\"service\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\"}], \"pendingMoves\", \"moves\", \
 \"services\":[{\"name\",\"replication\",\"running\",\"started\"}], \"hold\":{\"since\",\"services\":[{\"service\",\"effects\",\"timers\",\"events\"}],\"expiredRecords\":{TOPIC:N}}, \
-\"brokenLinks\":[{\"nodes\",\"through\"}]}. \
+\"brokenLinks\":[{\"nodes\",\"through\"}], \"stoppedServices\":[{\"node\",\"service\",\"partitions\",\"why\",\"writerNodes\"}]}. \
 hold is null unless the cluster is held. running lists the nodes of a service that answer. \
 moves, and the state of a node, are as in `corduroy members`. replacedBy, pid, disk, clock, aheadMillis, leader and lag may be null. \
 aheadMillis is the difference between the clock of the node and the median of the other nodes; a node whose clock is wrong does not lead. \
@@ -49,7 +49,7 @@ A partition of a service has processed the records below offset in partition sou
 or full. The state of a view is opening, rebuilding, following or failing; behind counts records.")]
 pub(super) struct Args {
     /// Wait until every node is ready and has disk space, every service has enough nodes, every partition has a leader, no partition
-    /// moves, and no link is broken. At most for TIME, if it is given.
+    /// moves, no link is broken, and no service has stopped. At most for TIME, if it is given.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Option<Duration>>,
     /// Also list all nodes and partitions, as the JSON does.
@@ -80,6 +80,10 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
 fn verdict(report: &ClusterReport) -> String {
     let mut problems = wait::problems(&report.cluster);
     let mut warnings = [report.diagnostics.warnings(), warnings_of_nodes(report)].concat();
+    let stops = report.diagnostics.stop_warnings();
+    warnings.retain(|warning| !stops.contains(warning));
+    problems.splice(..0, stops);
+
     // A broken link may be the cause of all else.
     if !problems.is_empty() {
         let links = report.diagnostics.link_warnings();

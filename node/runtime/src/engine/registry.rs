@@ -21,8 +21,7 @@ use bytes::Bytes;
 use corduroy_log::{
     Calls, Config, Env, Log, LogError, MachineFactory, Member, MemberState, NewTopic, Readiness,
     backup::{BackupError, BackupReplay, Progress},
-    check_name, check_topic_name,
-    world::{self, Halter},
+    check_name, check_topic_name, world,
 };
 use corduroy_proto::runtime::{self as pb, service_call};
 use prost::Message;
@@ -299,9 +298,8 @@ impl Registry {
         if !enabled.is_empty() {
             let keep = self.config.keep;
             let observer = self.observer.clone();
-            let halter = Halter::new(config.on_halt.clone());
             config.machines = MachineFactory::new(move |topic, id| {
-                Some(enabled.get(topic)?.machine(id.partition(), keep, observer.clone(), halter.clone()))
+                Some(enabled.get(topic)?.machine(id.partition(), keep, observer.clone()))
             });
         }
 

@@ -75,6 +75,12 @@ fn report_services(registry: &Registry, to: &Recorder) {
         status.ok.inspect(|is_running| to.gauge(&LOOP_RUNNING, &[&status.name]).set(f64::from(*is_running)));
     }
 
+    let stops = registry.log().map(|log| log.stopped_services()).unwrap_or_default();
+    for service in registry.enabled_services() {
+        let stopped = stops.iter().find(|stop| stop.service == service).map_or(0, |stop| stop.partitions.len());
+        to.gauge(&STOPPED_PARTITIONS, &[service]).set(stopped as f64);
+    }
+
     for backlog in registry.backlogs() {
         let labels = [backlog.service, &backlog.partition.to_string()];
         to.gauge(&DEAD_LETTERS, &labels).set(backlog.dead_letters as f64);

@@ -2,7 +2,9 @@
 //! compiled once, and only this adapter is compiled for each service.
 use super::{
     CodecError, Decision, DecisionContext, Decoder, IndexKey, Input, Origin, Place, Reply, Service, Sources,
-    Storable as _, Unreadable, call_decide, encoded, set_schedules, sources::InvalidSources, state::State,
+    Storable as _, Unreadable, call_decide, encoded, set_schedules,
+    sources::InvalidSources,
+    state::{MemoryLimit, State},
 };
 use bytes::Bytes;
 use corduroy_log::{NewRecord, Offset, Record, Table, Timestamp};
@@ -102,8 +104,13 @@ pub(crate) trait AnyService: Send + Sync {
     fn decode_state(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<State, CodecError>;
 
     /// See [`State::migrate`].
-    fn migrate_state(&self, stored: &pb::ServiceState, table: Option<Table>, version: u32)
-    -> Result<State, CodecError>;
+    fn migrate_state(
+        &self,
+        stored: &pb::ServiceState,
+        table: Option<Table>,
+        version: u32,
+        memory: &MemoryLimit,
+    ) -> Result<State, CodecError>;
 
     /// See [`State::check_types`].
     fn check_types(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<(), CodecError>;
@@ -213,8 +220,9 @@ impl<S: Service> AnyService for Erased<S> {
         stored: &pb::ServiceState,
         table: Option<Table>,
         version: u32,
+        memory: &MemoryLimit,
     ) -> Result<State, CodecError> {
-        State::migrate::<S>(stored, table, version)
+        State::migrate::<S>(stored, table, version, memory)
     }
 
     fn check_types(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<(), CodecError> {

@@ -171,7 +171,7 @@ pub trait Service: Contract + Send + Sync + Sized {
     /// the current type, which suits new fields with `#[serde(default)]`.
     ///
     /// # Errors
-    /// The node stops with this error.
+    /// The service stops on this node, with this error.
     fn migrate(_version: u32, stored: &[u8]) -> Result<Self::State, CodecError> {
         Self::State::from_stored(stored)
     }
@@ -195,9 +195,8 @@ pub trait Service: Contract + Send + Sync + Sized {
     /// Whether this build understands an event that it has decoded. Return `false` for a kind of event from a later build, such as a
     /// protobuf message that decodes with an empty `oneof`.
     ///
-    /// A replica that gets an unknown event, emitted by a later build, does not
-    /// skip it. The node halts (`UNKNOWN_ENTRY`), and continues at the same position when it is started with a build
-    /// that knows the event.
+    /// A replica that gets an unknown event, emitted by a later build, does not skip it. The service stops on that node, and continues
+    /// at the same position when the node is started with a build that knows the event.
     fn knows(_event: &Self::Event) -> bool {
         true
     }

@@ -28,6 +28,8 @@ corduroy_log::declare_metrics! {
     CONSUMER_LAG_SECONDS: Gauge "corduroy_consumer_lag_seconds" [kind, consumer, topic];
     /// Records that were deleted before that consumer read them, until it commits a later offset.
     CONSUMER_MISSED_RECORDS: Gauge "corduroy_consumer_missed_records" [kind, consumer, topic];
+    /// Partitions in which a service has stopped on this node, because its code cannot apply the log.
+    STOPPED_PARTITIONS: Gauge "corduroy_service_stopped_partitions" [service];
     /// Dead letters in the partitions that this node leads.
     DEAD_LETTERS: Gauge "corduroy_dead_letters" [service, partition];
     /// Age of the oldest of them.

@@ -162,7 +162,7 @@ impl ServiceSim {
     /// once for each node. Returns when the partitions have their replicas.
     ///
     /// # Panics
-    /// The backup cannot be restored, or a node halts.
+    /// The backup cannot be restored, a node halts, or a service stops.
     pub async fn cluster_from_backup(
         &self,
         backup: impl AsRef<Path>,
@@ -185,6 +185,9 @@ impl ServiceSim {
         let check_halts = || {
             if let Some(halt) = (1..=nodes).find_map(|node| self.0.halted(node)) {
                 fail(&halt)
+            }
+            if let Some(why) = (1..=nodes).find_map(|node| self.0.stopped_service(node)) {
+                fail(&why)
             }
         };
         check_halts();
@@ -446,7 +449,7 @@ impl SimServices {
     /// partition have the same applied offset. Returns the hash of each partition's state.
     ///
     /// # Panics
-    /// The cluster is not idle within a virtual minute, or the states of two replicas differ although all have one state version.
+    /// The cluster is not idle within a virtual minute, a service has stopped, or the states of two replicas differ although all have one state version.
     pub async fn rest(&self) -> BTreeMap<ServicePartitionId, u64> {
         let sim = self.cluster.sim();
         let deadline = sim.elapsed() + TIMEOUT;
@@ -454,6 +457,10 @@ impl SimServices {
         let mut unchanged_checks = 0;
         loop {
             sim.sleep(Duration::from_millis(250)).await;
+            // Its state would be missing from the comparison.
+            let stopped = self.cluster.running().into_iter().find_map(|node| sim.stopped_service(node));
+            assert!(stopped.is_none(), "seed {}: a service has stopped: {stopped:?}", sim.initial_seed());
+
             let now = self.states();
             let at_ends = now.values().all(|replicas| replicas.windows(2).all(|pair| pair[0].end == pair[1].end));
             unchanged_checks = if at_ends && before.as_ref() == Some(&now) { unchanged_checks + 1 } else { 0 };
@@ -480,6 +487,12 @@ impl SimServices {
             self.cluster.sim().initial_seed()
         );
         hash
+    }
+
+    /// Bytes of the aggregates that a node has in memory.
+    #[doc(hidden)]
+    pub fn bytes_in_memory(&self, node: NodeId) -> u64 {
+        self.registry(node).map_or(0, |registry| registry.hosts().map(|host| host.bytes_in_memory()).sum())
     }
 
     /// The commands that each partition on a node remembers, to recognize repetitions.

@@ -39,7 +39,7 @@ fn up_starts_a_cluster_that_status_shows_and_ctrl_c_stops() {
         concat!(
             r#"{{"nodes":[{},{},{}],"partitions":[{{"topic":"_cluster","partition":0,"leader":{},"term":{},"#,
             r#""replicas":[1,2,3],"startOffset":0,"endOffset":3}}],"subscriptions":[],"pendingMoves":0,"moves":[],"#,
-            r#""services":[],"hold":null,"brokenLinks":[]}}"#,
+            r#""services":[],"hold":null,"brokenLinks":[],"stoppedServices":[]}}"#,
             "\n"
         ),
         node(1),

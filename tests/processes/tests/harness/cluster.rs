@@ -196,7 +196,9 @@ impl Cluster {
     pub fn shut_down(&mut self) {
         self.nodes.iter().filter(|node| node.is_running()).for_each(NodeProcess::terminate);
         for node in self.nodes.iter_mut().filter(|node| node.is_running()) {
-            node.wait().assert(0, &[]);
+            let exit = node.wait();
+            exit.assert(0, &[]);
+            assert!(!exit.log.contains("a service has stopped"), "{}", exit.log);
         }
     }
 

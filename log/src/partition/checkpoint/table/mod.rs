@@ -22,6 +22,9 @@ use bytes::Bytes;
 use corduroy_proto::v1::TableRef;
 use std::{fmt, io, sync::Arc};
 
+/// What a scratch table has in place of the Raft index of a checkpoint.
+pub(super) const SCRATCH_INDEX: u64 = u64::MAX;
+
 /// An immutable file with rows of a [`Machine`](crate::Machine)'s state: pairs of key and value, sorted by key. Clones share the open file.
 ///
 /// Each read blocks the thread while a few KiB are read from disk. If a read fails, the node halts, and its next start uses an older
@@ -102,6 +105,11 @@ impl Table {
         let mut bytes = vec![0; len];
         self.0.file.read_exact_at(offset, &mut bytes)?;
         Ok(bytes.into())
+    }
+
+    /// Whether this table belongs to no checkpoint ([`ScratchTables`](crate::ScratchTables)). Then no checkpoint can name it.
+    pub fn is_scratch(&self) -> bool {
+        self.0.reference.index == SCRATCH_INDEX
     }
 
     /// Number of rows.

@@ -26,22 +26,26 @@ const MAX_LEADERLESS: usize = 5;
 /// The advice while partitions move.
 const MOVES: &str = "`corduroy members` shows the progress";
 
-/// Waits until every node is ready and has space, every partition has a leader, nothing moves, and no link is broken.
+/// Waits until every node is ready and has space, every partition has a leader, nothing moves, no link is broken, and no service
+/// has stopped.
 ///
 /// # Errors
 /// The cluster has not settled within `limit`, or it refuses the request.
 pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Result<(), Failure> {
     let start = Instant::now();
     let mut settled = None;
+    let mut hidden = Vec::new();
     let mut progress = ProgressLine::new();
     loop {
         let (code, reasons) = match admin.cluster().await {
             Ok(cluster) => {
                 let mut reasons = reasons(&cluster);
                 let since = *settled.get_or_insert_with(Instant::now);
-                if reasons.is_empty() && since.elapsed() >= SETTLED_FOR {
-                    reasons = broken_links(admin).await;
-                    if reasons.is_empty() {
+                // Once there are hidden problems, ask for them each time. Otherwise the cluster would seem ready in between.
+                if reasons.is_empty() && (since.elapsed() >= SETTLED_FOR || !hidden.is_empty()) {
+                    hidden = hidden_problems(admin).await;
+                    reasons.clone_from(&hidden);
+                    if reasons.is_empty() && since.elapsed() >= SETTLED_FOR {
                         progress.finish();
                         return Ok(());
                     }
@@ -70,10 +74,13 @@ pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Res
     }
 }
 
-/// Describes the broken links. Their traffic goes through a third node, so a restart of that node would stop the cluster.
-async fn broken_links(admin: &Admin) -> Vec<String> {
+/// Describes the broken links and the stopped services. With either, a cluster works, but a restart of another node may stop it.
+async fn hidden_problems(admin: &Admin) -> Vec<String> {
     match ClusterReport::collect(admin).await {
-        Ok(report) => report.diagnostics.link_warnings().into_iter().map(|link| link.text).collect(),
+        Ok(ClusterReport { diagnostics, .. }) => {
+            let findings = diagnostics.link_warnings().into_iter().chain(diagnostics.stop_warnings());
+            findings.map(|finding| finding.text).collect()
+        }
         Err(error) => vec![error.to_string()],
     }
 }

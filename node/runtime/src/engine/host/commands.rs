@@ -1,6 +1,6 @@
 //! Receives a command at the node that leads its partition: checks the sender's rights, queues the command for the leader loop, and
 //! waits for the answer. A *held* cluster (restored from a backup, and not resumed yet) refuses all commands.
-use super::ServiceHost;
+use super::{ServiceHost, unavailable};
 use crate::{
     engine::leader::{LeaderMessage, MAX_WAITING_COMMANDS},
     security::access::{AccessDenied, Principal, Right},
@@ -94,12 +94,16 @@ impl ServiceHost {
         here.is_some_and(|here| here.leader_term().is_some())
     }
 
-    /// The answer that redirects the caller to the leader, or to node 0 if no other node is known to lead.
+    /// The answer that redirects the caller to the leader. If no other node is known to lead, it names node 0, or says that the service
+    /// has stopped here.
     fn not_leader(&self, partition: u32) -> pb::ServiceAnswer {
         let leadership = self.log.get().and_then(|log| log.leadership(self.name(), partition).ok());
         let leader = leadership.and_then(|known| known.leader);
         let leader = leader.filter(|leader| self.log.get().is_none_or(|log| log.node() != *leader));
-        pb::ServiceAnswer { outcome: Some(Outcome::NotLeader(leader.unwrap_or_default())) }
+        match self.describe_stop(partition).filter(|_| leader.is_none()) {
+            Some(why) => unavailable(why),
+            None => pb::ServiceAnswer { outcome: Some(Outcome::NotLeader(leader.unwrap_or_default())) },
+        }
     }
 }
 

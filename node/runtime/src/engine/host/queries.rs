@@ -27,7 +27,7 @@ impl ServiceHost {
     pub(crate) async fn execute_query(&self, partition: u32, call: pb::QueryCall) -> pb::ServiceAnswer {
         match self.find_answer(partition, call).await {
             Ok(answer) => pb::ServiceAnswer { outcome: Some(Outcome::Query(answer)) },
-            Err(error) => unavailable(error.to_string()),
+            Err(error) => unavailable(self.describe_stop(partition).unwrap_or_else(|| error.to_string())),
         }
     }
 
@@ -48,10 +48,11 @@ impl ServiceHost {
         match call.what {
             Some(query_call::What::Events(events)) => events::read_at(&here, &events.offsets, consistency).await,
             Some(query_call::What::Batches(call)) => events::read_batches(&here, call, consistency).await,
-            Some(query_call::What::Find(call)) => {
+            // The index of a service that has stopped never catches up.
+            Some(query_call::What::Find(call)) if local.is_some() => {
                 let limit = page_size(call.limit);
                 let entries = find::entries(&here, &call, limit, consistency).await?;
-                Ok(find::answer(still_open(local.as_deref())?, limit, &entries))
+                read_open(local.as_deref(), |replica| find::answer(replica, limit, &entries))
             }
             what => {
                 here.offsets(consistency).await?;
@@ -60,16 +61,20 @@ impl ServiceHost {
                     Some(query_call::What::Sources(_)) => source_positions(log, here.source_offsets()),
                     _ => Vec::new(),
                 };
-                Ok(pb::QueryAnswer { sources, ..answer_from_state(still_open(local.as_deref())?, what) })
+                read_open(local.as_deref(), |replica| pb::QueryAnswer { sources, ..answer_from_state(replica, what) })
             }
         }
     }
 }
 
-/// Returns the replica unless it is closed. Call it after waiting: the partition may have been closed or opened again meanwhile.
-fn still_open(local: Option<&LocalReplica>) -> Result<&Replica<LeaderMessage>, LogError> {
-    let current = local.map(|local| &*local.replica).filter(|replica| !replica.is_closed());
-    current.ok_or_else(|| LogError::Unavailable("no replica on this node".into()))
+/// Reads from a replica, unless it is closed by the end of the read. The partition may have been opened again while the query waited,
+/// or the service may have stopped in the middle of an entry.
+fn read_open(
+    local: Option<&LocalReplica>,
+    read: impl FnOnce(&Replica<LeaderMessage>) -> pb::QueryAnswer,
+) -> Result<pb::QueryAnswer, LogError> {
+    let answer = local.and_then(|LocalReplica { replica, .. }| Some(read(replica)).filter(|_| !replica.is_closed()));
+    answer.ok_or_else(|| LogError::Unavailable("no replica on this node".into()))
 }
 
 /// How recent the replica must be to answer a query.

@@ -2,22 +2,16 @@
 //! waits in them.
 //!
 //! It also passes on *objections*. A follower sends one if its state differs from that of a leader that is a *canary*: a new build
-//! that runs beside an earlier one with the same state version. The canary then halts.
+//! that runs beside an earlier one with the same state version. The service then stops on the canary.
 use crate::{
     config::StateLimits,
     engine::{
         leader::{LeaderContext, LeaderMessage, MAX_WAITING_COMMANDS, run_leader},
-        replica::{
-            Observer, Replica, ReplicaMachine,
-            builds::{Conflict, build_of},
-        },
+        replica::{Observer, Replica, ReplicaMachine, builds::build_of},
     },
     service::{AnyService, state::State},
 };
-use corduroy_log::{
-    Halt, Log, Machine, ServiceBuild, Timestamp,
-    world::{self, Halter},
-};
+use corduroy_log::{Log, Machine, ServiceBuild, ServiceFault, Timestamp, world};
 use corduroy_proto::runtime as pb;
 use imbl::OrdMap;
 use prost::Message as _;
@@ -49,7 +43,7 @@ pub(super) struct LocalReplica {
 
 /// The open replicas of a service.
 ///
-/// **Invariant**: a replica that was in `open` is closed exactly when it is no longer there.
+/// **Invariant**: a replica that is no longer in `open` is closed.
 #[derive(Default)]
 struct LocalReplicas {
     /// By partition. Opening a partition again replaces its replica.
@@ -76,7 +70,7 @@ impl LocalReplicas {
     }
 }
 
-/// Removes a replica when it is dropped: the log has closed the partition. Then the leader loop ends, and the memory of
+/// Removes a replica when it is dropped: the log has closed the partition, or its service has stopped. Then the leader loop ends, and the memory of
 /// the replica is freed.
 struct OpenReplica {
     replicas: Arc<LocalReplicas>,
@@ -86,9 +80,9 @@ struct OpenReplica {
 impl Drop for OpenReplica {
     fn drop(&mut self) {
         let mut open = self.replicas.lock();
+        self.replica.close();
         // The partition may have been opened again.
-        if !self.replica.is_closed() {
-            self.replica.close();
+        if open.get(&self.replica.partition).is_some_and(|local| Arc::ptr_eq(&local.replica, &self.replica)) {
             open.remove(&self.replica.partition);
         }
         drop(open);
@@ -203,39 +197,38 @@ impl ServiceHost {
         })
     }
 
-    /// Halts this node if it is the canary that another one objects to.
+    /// Stops the service in a partition on this node, if this build is the canary that another node objects to.
     pub(crate) fn take_objection(&self, partition: u32, pb::Objection { build, why }: pb::Objection) {
         let builds = self.local_replica(partition).map(|local| local.replica.builds());
-        if let Some(log) = self.log.get()
+        if let Some(here) = self.log.get().and_then(|log| log.partition(self.name(), partition).ok())
             && builds.is_some_and(|builds| builds.own.id == build && builds.is_canary())
         {
-            log.halt(Halt::IncompatibleBuild(format!("a follower reports: {why}")));
+            here.stop_service(ServiceFault { why: format!("a follower reports: {why}"), writer: build });
         }
     }
 
+    /// Describes why the service has stopped in a partition on this node, if it has.
+    pub(super) fn describe_stop(&self, partition: u32) -> Option<String> {
+        let log = self.log.get()?;
+        let here = log.partition(self.name(), partition).ok()?;
+        // The reason may quote stored data, which a client must not see.
+        here.service_fault().map(|_| format!("{} has stopped on node {}: `status` says why", here.name(), log.node()))
+    }
+
     /// Opens the replica of a partition on this node. It is closed when the machine is dropped.
-    pub(crate) fn machine(
-        &self,
-        partition: u32,
-        keep: StateLimits,
-        observer: Option<Observer>,
-        halter: Halter,
-    ) -> Box<dyn Machine> {
+    pub(crate) fn machine(&self, partition: u32, keep: StateLimits, observer: Option<Observer>) -> Box<dyn Machine> {
         let replica = Arc::new(Replica::new(self.service.clone(), partition, keep.changed_bytes));
         let guard = self.replicas.open(replica.clone());
 
         let service = self.name();
         let log = Arc::downgrade(&self.log);
-        let on_conflict = move |conflict| match conflict {
-            Conflict::Halt(halt) => halter.halt(halt),
-            Conflict::Objection(objection) => {
-                if let Some(log) = log.upgrade().and_then(|log| log.get().cloned()) {
-                    drop(world::spawn(object(log, service, partition, objection)));
-                }
+        let on_objection = move |objection| {
+            if let Some(log) = log.upgrade().and_then(|log| log.get().cloned()) {
+                drop(world::spawn(object(log, service, partition, objection)));
             }
         };
 
-        let mut machine = ReplicaMachine::new(replica, Arc::new(on_conflict), guard);
+        let mut machine = ReplicaMachine::new(replica, Arc::new(on_objection), guard);
         machine.keeps_answers = Some(keep.client_keys);
         machine.observer = observer;
         Box::new(machine)
@@ -293,6 +286,12 @@ impl ServiceHost {
         hashes.collect()
     }
 
+    /// Bytes of the aggregates that the replicas on this node have in memory.
+    #[cfg(feature = "testing")]
+    pub(crate) fn bytes_in_memory(&self) -> u64 {
+        self.local_replicas().iter().map(|replica| replica.with_state(State::bytes_in_memory)).sum()
+    }
+
     /// The executed commands that each replica on this node has stored.
     #[cfg(feature = "testing")]
     pub(crate) fn stored_commands(
@@ -311,10 +310,10 @@ mod tests {
     #[test]
     fn replica_is_freed_when_its_partition_is_closed() {
         let host = ServiceHost::new(erase(Arc::new(Idle)), 1, Arc::default());
-        let closing = host.machine(0, StateLimits::default(), None, Halter::default());
+        let closing = host.machine(0, StateLimits::default(), None);
         let replica = Arc::downgrade(&host.local_replica(0).expect("it is open").replica);
         // The partition comes back before its old machine is dropped.
-        let machine = host.machine(0, StateLimits::default(), None, Halter::default());
+        let machine = host.machine(0, StateLimits::default(), None);
         drop(closing);
         assert!(replica.upgrade().is_none());
         assert!(host.local_replica(0).is_some(), "the new replica stays");

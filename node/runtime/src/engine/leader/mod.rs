@@ -160,8 +160,8 @@ async fn lead(context: Arc<LeaderContext>, replica: Arc<Replica<LeaderMessage>>,
             return;
         }
         // Do not lead while the clocks of the nodes disagree. Timers that are set by a clock that is behind would fire early once a
-        // later leader has the right time.
-        if log.time().is_disputed {
+        // later leader has the right time. A build that may not lead waits until the log has transferred the leadership.
+        if log.time().is_disputed || !partition.may_lead() {
             world::sleep(CHECK_INTERVAL_WITH_CALLERS).await;
             continue;
         }
@@ -327,6 +327,10 @@ impl Leader<'_> {
     async fn run(&mut self, executor: &mut Executor, messages: &mut mpsc::UnboundedReceiver<LeaderMessage>) -> TermEnd {
         loop {
             self.reporter.heartbeat();
+            if !self.partition.may_lead() {
+                return TermEnd("this build of the service has stopped, or must wait for a majority".into());
+            }
+
             while let Ok(message) = messages.try_recv() {
                 self.enqueue(message);
             }

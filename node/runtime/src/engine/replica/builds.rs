@@ -3,18 +3,23 @@
 //!
 //! | the writer has | batch | checkpoint |
 //! |---|---|---|
-//! | used a later event format | halt | halt |
-//! | another state version | hashes are not compared | skipped. A base is migrated, or halts an earlier version |
-//! | the same one, and is a canary | if the hashes differ, the writer halts | skipped, unless it is the base |
-//! | the same one | if the hashes differ, this node halts | used, if the types are unchanged |
+//! | used a later event format | stop | stop |
+//! | another state version | hashes are not compared | skipped. A base is migrated, or stops an earlier version |
+//! | the same one, and is a canary | if the hashes differ, the writer stops | skipped, unless it is the base |
+//! | the same one | if the hashes differ, this replica stops | used, if the types are unchanged |
+//!
+//! To *stop* ends the service on one replica. Its node still stores the entries, and votes.
 //!
 //! Builds with the same *state version* must compute the same state from the same events. A *canary* is a build that runs beside an
 //! earlier one with the same state version. The *base* is the checkpoint after which the log begins, so it cannot be skipped.
 use crate::{
     program,
-    service::{AnyService, CodecError, ServiceInfo, state::State},
+    service::{
+        AnyService, CodecError, ServiceInfo,
+        state::{MemoryLimit, State},
+    },
 };
-use corduroy_log::{ContentError, Deployment, Halt, ServiceBuild, Table, world::panic_message};
+use corduroy_log::{ContentError, Deployment, ServiceBuild, ServiceFault, Table, world::panic_message};
 use corduroy_proto::runtime as pb;
 use std::{
     fmt::Display,
@@ -42,15 +47,28 @@ pub(crate) struct Builds {
 /// Why a batch does not have the result that its writer had.
 #[derive(Debug)]
 pub(crate) enum Conflict {
-    /// This node cannot go on.
-    Halt(Halt),
+    /// This replica cannot go on.
+    Stop(ServiceFault),
     /// This replica has applied the batch, and its writer must stop.
     Objection(pb::Objection),
 }
 
+/// The way out of a fault.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Remedy {
+    /// Run a build that can read the entry or the checkpoint.
+    ReadIt,
+    /// Make `evolve` deterministic.
+    FixEvolve,
+    /// Raise the state version, or go back.
+    RaiseVersion,
+    /// Write a migration.
+    Migrate,
+}
+
 /// A partition has used an event format that this build cannot read.
 #[derive(Debug, thiserror::Error)]
-#[error("{service} has used event format {used}, and this build knows only those up to {known}: run a newer build")]
+#[error("{service} has used event format {used}, and this build knows only those up to {known}")]
 pub(super) struct UnknownFormat {
     service: String,
     used: u32,
@@ -87,60 +105,75 @@ impl Builds {
     /// Decides who is wrong if a batch of the same state version has another result here. `what` describes the difference.
     pub(super) fn blame(&self, writer: pb::Writer, what: &str) -> Conflict {
         match (writer.build == self.own.id, writer.is_canary) {
-            (true, false) => Conflict::Halt(Halt::Diverged(what.into())),
-            (false, true) => Conflict::Objection(pb::Objection { build: writer.build, why: self.advice(what) }),
-            _ => Conflict::Halt(Halt::IncompatibleBuild(self.advice(what))),
+            (true, false) => Conflict::Stop(self.fault(writer, what, Remedy::FixEvolve)),
+            (false, true) => {
+                let why = self.fault(writer, what, Remedy::RaiseVersion).why;
+                Conflict::Objection(pb::Objection { build: writer.build, why })
+            }
+            _ => Conflict::Stop(self.fault(writer, what, Remedy::RaiseVersion)),
         }
     }
 
-    /// Adds what to do about a state version that was not raised.
-    pub(super) fn advice(&self, what: impl Display) -> String {
-        let ServiceBuild { service, state_version, .. } = &self.own;
-        format!(
-            "{what}. This build makes other states of {service} than another one with state version {state_version}. Start the \
-             build that the other nodes run, or set `const STATE_VERSION: u32 = {};` in this one",
-            state_version.saturating_add(1)
-        )
+    /// Describes why this replica stops at something that `writer` has written.
+    pub(super) fn fault(&self, writer: pb::Writer, what: impl Display, remedy: Remedy) -> ServiceFault {
+        let next_version = self.own.state_version.saturating_add(1);
+        let remedy = match remedy {
+            Remedy::ReadIt => "Run that build, or one that can read what it has written: an `upcast` converts old events".into(),
+            Remedy::FixEvolve => format!(
+                "The same build has got different states, so `evolve` is not deterministic. Correct it, and set `const STATE_VERSION: u32 = {next_version};`"
+            ),
+            Remedy::RaiseVersion => format!(
+                "Two builds with the same state version get different states. Run the earlier one again, or set `const STATE_VERSION: u32 = {next_version};` in the later one"
+            ),
+            Remedy::Migrate => "The events before it are deleted, so `migrate` must convert these states. Correct it, or run that build again".into(),
+        };
+
+        let pb::Writer { build, state_version, .. } = writer;
+        let why = format!("{what}. Build {build:016x} (state version {state_version}) has written it. {remedy}");
+        ServiceFault { why, writer: build }
     }
 
     /// Whether to replay the log instead of using a checkpoint of this writer. A checkpoint with an unknown format is not skipped,
-    /// because it has to halt the node.
+    /// because it has to stop the service.
     pub(super) fn prefers_replay(&self, writer: pb::Writer) -> bool {
         let is_unproven = writer.is_canary && writer.build != self.own.id;
         self.check_format(writer).is_ok() && (writer.state_version != self.own.state_version || is_unproven)
     }
 
-    /// Restores the state in a checkpoint of any build.
+    /// Restores the state in a checkpoint of any build. `name` is that of the partition.
     pub(super) fn restore(
         &self,
         rules: &dyn AnyService,
+        name: &str,
         stored: &pb::ServiceState,
         table: Option<Table>,
+        memory: &MemoryLimit,
     ) -> Result<State, ContentError> {
-        let ServiceBuild { service, state_version: own, .. } = &self.own;
+        let own = self.own.state_version;
         let writer = stored.writer.ok_or_else(|| "it does not name its writer".to_owned())?;
         let version = writer.state_version;
-        self.check_format(writer).map_err(|error| ContentError::Incompatible(error.to_string()))?;
+        let fault = |what: &dyn Display, remedy| {
+            self.fault(writer, format_args!("the checkpoint of {name} at offset {}: {what}", stored.end), remedy)
+        };
+        self.check_format(writer).map_err(|error| fault(&error, Remedy::ReadIt))?;
 
-        if version > *own {
-            return Err(ContentError::Incompatible(format!(
-                "{service} has state version {version}, and the events before it are deleted, so version {own} cannot be \
-                 rebuilt: run a newer build"
-            )));
+        if version > own {
+            let what = format!("the events before it are deleted, so state version {own} cannot be rebuilt");
+            return Err(fault(&what, Remedy::ReadIt).into());
         }
-
-        if version < *own {
-            let migrated = catch_unwind(AssertUnwindSafe(|| rules.migrate_state(stored, table, version)));
-            return migrated.unwrap_or_else(|panic| Err(CodecError::new(panic_message(&*panic)))).map_err(|why| {
-                ContentError::Incompatible(format!(
-                    "{why}. Events of {service} were deleted, so its function `migrate` must convert states of version {version}"
-                ))
-            });
+        if version < own {
+            let migrated = catching(|| rules.migrate_state(stored, table, version, memory));
+            return Ok(migrated.map_err(|why| fault(&why, Remedy::Migrate))?);
         }
 
         if writer.build != self.own.id {
-            rules.check_types(stored, table.clone()).map_err(|why| ContentError::Incompatible(self.advice(why)))?;
+            catching(|| rules.check_types(stored, table.clone())).map_err(|why| fault(&why, Remedy::RaiseVersion))?;
         }
         Ok(rules.decode_state(stored, table).map_err(|error| error.to_string())?)
     }
+}
+
+/// Runs code of the service, and returns its panic as an error.
+fn catching<T>(work: impl FnOnce() -> Result<T, CodecError>) -> Result<T, CodecError> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| Err(CodecError::new(panic_message(&*panic))))
 }

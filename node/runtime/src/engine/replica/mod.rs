@@ -9,14 +9,17 @@ mod index;
 pub(crate) mod rehearsal;
 
 use self::{
-    builds::{Builds, Conflict},
+    builds::{Builds, Conflict, Remedy},
     idempotency::CommandHistory,
 };
-use crate::service::{AnyService, CommandId, state::State};
+use crate::service::{
+    AnyService, CommandId,
+    state::{MemoryLimit, ScratchTable, State},
+};
 use bytes::Bytes;
 use corduroy_log::{
-    CommittedEntry, ContentError, Deployment, Halt, LogError, Machine, MachineImage, Table, TableImage, decode_exact,
-    view::IndexedState, world::panic_message,
+    CommittedEntry, ContentError, Deployment, LogError, Machine, MachineImage, ScratchTables, ServiceFault, Table,
+    TableImage, decode_exact, view::IndexedState, world::panic_message,
 };
 use corduroy_proto::runtime::{self as pb, service_answer, step::Cause};
 use prost::Message;
@@ -81,7 +84,7 @@ impl<M> Replica<M> {
         Replica { service, partition, memory_limit, is_closed: AtomicBool::new(false), inner: Mutex::new(inner) }
     }
 
-    /// Notes that its partition was closed on this node, or opened again with another replica.
+    /// Notes that its service has stopped, or that its partition was closed on this node or opened again with another replica.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
     }
@@ -189,8 +192,8 @@ impl<M> Replica<M> {
 /// Sees each entry that a replica applies, with its service and partition. For simulations.
 pub(crate) type Observer = Arc<dyn Fn(&'static str, u32, &CommittedEntry<'_>) + Send + Sync>;
 
-/// Acts on a batch that has another result here than at its writer.
-pub(crate) type OnConflict = Arc<dyn Fn(Conflict) + Send + Sync>;
+/// Tells the writer of a batch that the batch has another result here, and that the writer must stop.
+pub(crate) type OnObjection = Arc<dyn Fn(pb::Objection) + Send + Sync>;
 
 /// Applies a partition's log to its [`Replica`]. The log drops it when it closes the partition.
 pub(crate) struct ReplicaMachine<M> {
@@ -200,22 +203,54 @@ pub(crate) struct ReplicaMachine<M> {
     pub(crate) observer: Option<Observer>,
     /// Dropped together with this machine.
     _guard: Box<dyn Send>,
-    on_conflict: OnConflict,
-    /// `false` in a replay of entries that this node has applied before.
+    on_objection: OnObjection,
+    scratch: Option<ScratchTables>,
+    /// `false` in a replay of old entries by a build that is the only one of its state version.
     compares_hashes: bool,
 }
 
 impl<M> ReplicaMachine<M> {
-    pub(crate) fn new(replica: Arc<Replica<M>>, on_conflict: OnConflict, guard: impl Send + 'static) -> Self {
+    pub(crate) fn new(replica: Arc<Replica<M>>, on_objection: OnObjection, guard: impl Send + 'static) -> Self {
         ReplicaMachine {
             replica,
             keeps_answers: None,
             observer: None,
             _guard: Box::new(guard),
-            on_conflict,
+            on_objection,
+            scratch: None,
             compares_hashes: true,
         }
     }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        MemoryLimit { bytes: self.replica.memory_limit, scratch: self.scratch.clone() }
+    }
+
+    /// Decodes a checkpoint of any build.
+    fn restore(&self, encoded: &[u8], table: Option<Table>) -> Result<RestoredState, ContentError> {
+        let service = &*self.replica.service;
+        let name = format!("{}/{}", service.info().name, self.replica.partition);
+        let builds = Builds::of(service.info());
+
+        let encoded: pb::ServiceState = decode_exact(encoded).map_err(|error| match error {
+            ContentError::Unknown => {
+                let writer = pb::ServiceState::decode(encoded).ok().and_then(|stored| stored.writer);
+                let what = format!("a checkpoint of {name} has fields that this build does not know");
+                builds.fault(writer.unwrap_or_default(), what, Remedy::ReadIt).into()
+            }
+            error => error,
+        })?;
+
+        let state = builds.restore(service, &name, &encoded, table.clone(), &self.memory_limit())?;
+        let commands = CommandHistory::decode(&encoded.commands.unwrap_or_default(), table, state.time())?;
+        Ok(RestoredState { state, commands })
+    }
+}
+
+/// The content of a checkpoint.
+struct RestoredState {
+    state: State,
+    commands: CommandHistory,
 }
 
 impl<M> Inner<M> {
@@ -225,18 +260,24 @@ impl<M> Inner<M> {
         service: &dyn AnyService,
         partition: u32,
         entry: CommittedEntry<'_>,
-    ) -> Result<pb::Effects, Halt> {
-        let at = |what: String| format!("entry {} of {}/{partition}: {what}", entry.id, service.info().name);
-        let unknown = |what| Halt::UnknownEntry(at(what));
-        let incompatible = |what| Halt::IncompatibleBuild(at(what));
+    ) -> Result<pb::Effects, ServiceFault> {
+        let effects = pb::Effects::decode(entry.batch.effects());
+        let writer = effects.as_ref().ok().and_then(|effects| effects.writer).unwrap_or_default();
+        let fault = |what: String, remedy| {
+            self.builds.fault(
+                writer,
+                format_args!("entry {} of {}/{partition}: {what}", entry.id, service.info().name),
+                remedy,
+            )
+        };
+        let unknown = |what| fault(what, Remedy::ReadIt);
 
-        let effects = pb::Effects::decode(entry.batch.effects()).map_err(|error| unknown(error.to_string()))?;
+        let effects = effects.map_err(|error| unknown(error.to_string()))?;
         // Another build has written fields that this one does not know. Ignoring them would make this replica diverge.
         if effects.encoded_len() != entry.batch.effects().len() {
             return Err(unknown("effects that this build does not know".into()));
         }
-        let writer = effects.writer.unwrap_or_default();
-        self.builds.check_format(writer).map_err(|error| incompatible(error.to_string()))?;
+        self.builds.check_format(writer).map_err(|error| unknown(error.to_string()))?;
 
         self.state.event_format = self.state.event_format.max(writer.event_format);
         self.state.set_time(entry.batch.time());
@@ -254,7 +295,7 @@ impl<M> Inner<M> {
             records = later;
             let applied = catch_unwind(AssertUnwindSafe(|| service.apply_events(&mut self.state, events)));
             let applied = applied.map_err(|panic| {
-                incompatible(format!("`evolve` panics at offset {}: {}", self.state.end(), panic_message(&*panic)))
+                unknown(format!("`evolve` panics at offset {}: {}", self.state.end(), panic_message(&*panic)))
             })?;
             applied.map_err(|event| unknown(event.to_string()))?;
 
@@ -270,13 +311,13 @@ impl<M> Inner<M> {
         // Records that were not written by an executor take up offsets and change nothing else.
         self.state.set_end(entry.base + u64::from(entry.batch.records()));
         if let Some(copy) = effects.copy.as_ref().filter(|_| writer.state_version == self.builds.own.state_version) {
-            service.apply_copy(&mut self.state, copy).map_err(|why| incompatible(self.builds.advice(why)))?;
+            service.apply_copy(&mut self.state, copy).map_err(|why| fault(why.to_string(), Remedy::RaiseVersion))?;
         }
         Ok(effects)
     }
 
-    /// Compares the state hash after an entry with the one that its writer stored in it. If they differ, one of the two nodes must
-    /// halt (R59).
+    /// Compares the state hash after an entry with the one that its writer stored in it. If they differ, the service must stop on one of
+    /// the two nodes (R59).
     fn compare(&self, partition: u32, entry: CommittedEntry<'_>, effects: &pb::Effects) -> Option<Conflict> {
         let writer = effects.writer.filter(|writer| writer.state_version == self.builds.own.state_version)?;
         let written = effects.state_hash.filter(|_| effects.end == self.state.end())?;
@@ -287,6 +328,17 @@ impl<M> Inner<M> {
             entry.id, self.builds.own.service, entry.base, effects.end
         );
         Some(self.builds.blame(writer, &what))
+    }
+
+    /// Takes the rows for a table, if a new one is due.
+    fn freeze_rows(&mut self, memory_limit: u64) -> TableImage {
+        let keys = self.commands.table_needs(self.state.table());
+        match self.state.freeze(memory_limit, keys) {
+            TableImage::New(number, rows) => {
+                TableImage::New(number, Box::new(rows.chain(self.commands.freeze(number))))
+            }
+            unchanged => unchanged,
+        }
     }
 
     /// The callers that wait for the answers in an applied entry.
@@ -339,37 +391,54 @@ fn with_position(mut answer: pb::Answer, replayed: bool, end: u64) -> pb::Servic
 }
 
 impl<M: Send + 'static> Machine for ReplicaMachine<M> {
-    fn apply(&mut self, entry: CommittedEntry<'_>) {
+    fn apply(&mut self, entry: CommittedEntry<'_>) -> Result<(), ServiceFault> {
         if let Some(observer) = &self.observer {
             observer(self.replica.service.info().name, self.replica.partition, &entry);
         }
 
         let partition = self.replica.partition;
         let mut inner = self.replica.lock();
-        let (conflict, released) = match inner.apply(&*self.replica.service, partition, entry) {
-            Ok(effects) => {
-                (inner.compare(partition, entry, &effects).filter(|_| self.compares_hashes), inner.release(effects))
+        let applied = inner.apply(&*self.replica.service, partition, entry).and_then(|effects| {
+            match inner.compare(partition, entry, &effects).filter(|_| self.compares_hashes) {
+                Some(Conflict::Stop(fault)) => return Err(fault),
+                Some(Conflict::Objection(objection)) => (self.on_objection)(objection),
+                None => {}
             }
-            Err(halt) => (Some(Conflict::Halt(halt)), Vec::new()),
-        };
+            Ok(effects)
+        });
+        // Close the replica before the lock is released, because its state may have a part of the entry.
+        let effects = applied.inspect_err(|_| self.replica.close())?;
+        let released = inner.release(effects);
         drop(inner);
 
-        conflict.into_iter().for_each(&*self.on_conflict);
         for (waiter, answer) in released {
             // A caller that no longer waits will send its command again.
             waiter.send(answer).ok();
+        }
+        Ok(())
+    }
+
+    fn set_scratch_tables(&mut self, tables: &ScratchTables) {
+        self.scratch = Some(tables.clone());
+    }
+
+    fn limit_memory(&mut self) {
+        let memory = self.memory_limit();
+        let mut inner = self.replica.lock();
+        if !inner.state.is_over(memory.bytes, inner.commands.table_needs(inner.state.table())) {
+            return;
+        }
+
+        let written = memory.write(inner.freeze_rows(memory.bytes));
+        drop(inner);
+        if let Some(ScratchTable { freeze, table }) = written {
+            drop(self.table_written(freeze, table));
         }
     }
 
     fn freeze(&mut self) -> MachineImage {
         let mut inner = self.replica.lock();
-        let keys = inner.commands.table_needs(inner.state.table());
-        let table = match inner.state.freeze(self.replica.memory_limit, keys) {
-            TableImage::New(number, rows) => {
-                TableImage::New(number, Box::new(rows.chain(inner.commands.freeze(number))))
-            }
-            unchanged => unchanged,
-        };
+        let table = inner.freeze_rows(self.replica.memory_limit);
 
         let state = inner.state.clone();
         let writer = Some(inner.builds.writer(state.event_format));
@@ -387,11 +456,16 @@ impl<M: Send + 'static> Machine for ReplicaMachine<M> {
     }
 
     fn check(&self, state: &[u8], table: Option<&Table>) -> Result<(), ContentError> {
-        restore(&*self.replica.service, state, table.cloned()).map(drop)
+        // A migration is costly, and its failure would not make the state invalid.
+        let own = self.replica.service.info().state_version;
+        if writer_of(state).is_some_and(|writer| writer.state_version != own) {
+            return Ok(());
+        }
+        self.restore(state, table.cloned()).map(drop)
     }
 
     fn install(&mut self, state: &[u8], table: Option<Table>) -> Result<(), ContentError> {
-        let (state, commands) = restore(&*self.replica.service, state, table)?;
+        let RestoredState { state, commands } = self.restore(state, table)?;
         let mut inner = self.replica.lock();
         inner.state = state;
         inner.commands = commands;
@@ -399,8 +473,7 @@ impl<M: Send + 'static> Machine for ReplicaMachine<M> {
     }
 
     fn prefers_replay(&self, state: &[u8]) -> bool {
-        let writer = decode_exact::<pb::ServiceState>(state).ok().and_then(|stored| stored.writer);
-        writer.is_some_and(|writer| self.replica.builds().prefers_replay(writer))
+        writer_of(state).is_some_and(|writer| self.replica.builds().prefers_replay(writer))
     }
 
     fn set_deployment(&mut self, deployment: &Deployment) {
@@ -423,7 +496,11 @@ impl<M: Send + 'static> Machine for ReplicaMachine<M> {
     fn detached(&self) -> Option<Box<dyn Machine>> {
         let Replica { service, partition, memory_limit, .. } = &*self.replica;
         let replica = Arc::new(Replica::new(service.clone(), *partition, *memory_limit));
-        Some(Box::new(ReplicaMachine { compares_hashes: false, ..Self::new(replica, self.on_conflict.clone(), ()) }))
+
+        // The result replaces old events. A canary must get the same one as the earlier build, to which its node may go back.
+        let compares_hashes = self.replica.builds().is_canary();
+        let scratch = self.scratch.clone();
+        Some(Box::new(ReplicaMachine { compares_hashes, scratch, ..Self::new(replica, Arc::new(drop), ()) }))
     }
 
     fn listens_to(&self, topic: &str) -> bool {
@@ -435,15 +512,9 @@ impl<M: Send + 'static> Machine for ReplicaMachine<M> {
     }
 }
 
-fn restore(
-    service: &dyn AnyService,
-    encoded: &[u8],
-    table: Option<Table>,
-) -> Result<(State, CommandHistory), ContentError> {
-    let encoded: pb::ServiceState = decode_exact(encoded)?;
-    let state = Builds::of(service.info()).restore(service, &encoded, table.clone())?;
-    let commands = CommandHistory::decode(&encoded.commands.unwrap_or_default(), table, state.time())?;
-    Ok((state, commands))
+/// The build that has written a checkpoint.
+fn writer_of(state: &[u8]) -> Option<pb::Writer> {
+    decode_exact::<pb::ServiceState>(state).ok()?.writer
 }
 
 #[cfg(test)]
@@ -489,8 +560,9 @@ pub(crate) mod tests {
         let writer = Some(Builds::of(service.info()).writer(1));
         let known = pb::ServiceState { writer, ..service.new_state().encode() }.encode_to_vec();
         let with_field_100 = [&known[..], &[0xa0, 0x06, 1]].concat();
-        assert_eq!(restore(&*service, &known, None).err(), None);
-        assert_eq!(restore(&*service, &with_field_100, None).err(), Some(ContentError::Unknown));
+        let mut machine = ReplicaMachine::new(Arc::new(Replica::<()>::new(service, 0, 0)), Arc::new(drop), ());
+        assert_eq!(machine.install(&known, None), Ok(()));
+        assert!(matches!(machine.install(&with_field_100, None), Err(ContentError::Incompatible(_))));
     }
 
     #[test]

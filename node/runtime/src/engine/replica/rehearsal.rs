@@ -1,7 +1,10 @@
 //! A *rehearsal* tests a new build before it is deployed: it applies the log of a backup to an empty replica, and reports what would
-//! halt a real node, such as an unreadable event or a different state hash.
-use super::{Replica, ReplicaMachine, builds::Conflict};
-use crate::service::{AnyService, state::State};
+//! stop the service on a real node, such as an unreadable event or a different state hash.
+use super::{Replica, ReplicaMachine};
+use crate::{
+    config::StateLimits,
+    service::{AnyService, state::State},
+};
 use corduroy_log::{
     CommittedEntry, Machine, PartitionId,
     backup::{BackupError, BackupReplay, Progress},
@@ -9,7 +12,7 @@ use corduroy_log::{
 use corduroy_proto::runtime as pb;
 use prost::Message as _;
 use std::sync::{
-    Arc, OnceLock,
+    Arc,
     atomic::{AtomicU64, Ordering},
 };
 
@@ -33,7 +36,6 @@ pub struct RehearsalResult {
 struct Findings {
     events: AtomicU64,
     compared: AtomicU64,
-    failure: OnceLock<String>,
 }
 
 impl Findings {
@@ -59,16 +61,11 @@ pub(crate) struct Rehearsal {
 
 impl Rehearsal {
     pub(crate) fn new(service: Arc<dyn AnyService>, partition: u32) -> Self {
-        let replica = Arc::new(Replica::new(service, partition, 0));
+        let replica = Arc::new(Replica::new(service, partition, StateLimits::default().changed_bytes));
         let findings = Arc::<Findings>::default();
 
-        let failing = findings.clone();
-        let on_conflict = move |conflict| match conflict {
-            Conflict::Halt(halt) => drop(failing.failure.set(halt.detail().into())),
-            // The hash is from a canary (a new build on trial), so the cluster's own replicas did not halt for it either.
-            Conflict::Objection(_) => {}
-        };
-        let mut machine = ReplicaMachine::new(replica.clone(), Arc::new(on_conflict), ());
+        // Objections are to canaries (new builds on trial), whose hashes have not stopped the cluster's own replicas either.
+        let mut machine = ReplicaMachine::new(replica.clone(), Arc::new(drop), ());
 
         let counting = findings.clone();
         let observed = replica.clone();
@@ -84,18 +81,22 @@ impl Rehearsal {
         id: PartitionId,
         progress: Progress<'_>,
     ) -> Result<RehearsalResult, BackupError> {
-        let Findings { events, compared, failure } = &*self.findings;
-        let began = backup.apply((service, id), self.machine, &|| failure.get().is_some(), progress).await?;
+        let Findings { events, compared } = &*self.findings;
+        let applied = backup.apply((service, id), self.machine, progress).await?;
 
         let partition = id.partition();
-        let checked = || check_commands(&*self.replica.service, &self.replica.state());
-        let other = || began.and_then(|()| checked()).err().map(|why| format!("{service}/{partition}: {why}"));
+        let failure = match applied {
+            Ok(()) => check_commands(&*self.replica.service, &self.replica.state())
+                .err()
+                .map(|why| format!("{service}/{partition}: {why}")),
+            Err(failure) => Some(failure.to_string()),
+        };
         Ok(RehearsalResult {
             service: service.into(),
             partition,
             events: events.load(Ordering::Relaxed),
             compared: compared.load(Ordering::Relaxed),
-            failure: failure.get().cloned().or_else(other),
+            failure,
         })
     }
 }

@@ -85,6 +85,8 @@ impl Observations {
             hold: log.is_held().then(|| hold(log, &services.registry)),
             near_limits: near_limits(log, &services.registry),
             detours: log.detours().into_iter().map(|(peer, through)| v1::Detour { peer, through }).collect(),
+            stopped_services: log.stopped_services(),
+            waiting_builds: log.waiting_builds().into_iter().collect(),
             ..v1::NodeDiagnostics::default()
         }
     }

@@ -16,6 +16,10 @@ pub struct Diagnostics {
     pub leaderless: Vec<String>,
     /// The links between nodes that do not work, although both nodes run. By their nodes.
     pub broken_links: Vec<BrokenLink>,
+    /// The services that have stopped on a node, because their code cannot apply the log.
+    pub stopped_services: Vec<StoppedService>,
+    /// By node, the services that it does not lead, because too few replicas have its build yet.
+    pub waiting_builds: BTreeMap<u64, Vec<String>>,
     /// By name, partition and topic.
     pub consumers: Vec<ConsumerLag>,
     /// Number of further ones: each node reports the 7000 that are furthest behind.
@@ -44,6 +48,22 @@ pub struct BrokenLink {
     pub nodes: [u64; 2],
     /// A node that passes on their traffic.
     pub through: u64,
+}
+
+/// A service that has stopped on a node. The node still stores its entries, and votes.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct StoppedService {
+    /// The node.
+    pub node: u64,
+    /// Name of the service.
+    pub service: String,
+    /// The partitions that have stopped there.
+    pub partitions: Vec<u32>,
+    /// The entry of the first of them, the build that has written it, and the way out.
+    pub why: String,
+    /// The nodes that run that build.
+    pub writer_nodes: Vec<u64>,
 }
 
 /// A table of a partition that is nearly full.
@@ -247,6 +267,12 @@ impl Diagnostics {
             silent_nodes: cluster.nodes.iter().map(|node| node.id).filter(is_silent).collect(),
             leaderless: leaderless.map(|partition| format!("{}/{}", partition.topic, partition.partition)).collect(),
             broken_links: merge_detours(&answers),
+            stopped_services: answers.iter().flat_map(stopped_services).collect(),
+            waiting_builds: answers
+                .iter()
+                .filter(|answer| !answer.waiting_builds.is_empty())
+                .map(|answer| (answer.node, answer.waiting_builds.clone()))
+                .collect(),
             backups: merge_backups(&answers, now),
             elections: merge_elections(&answers),
             ..Diagnostics::default()
@@ -283,6 +309,12 @@ impl Diagnostics {
         all.hold = merge_holds(&holds, &all.consumers);
         all
     }
+}
+
+fn stopped_services(answer: &v1::NodeDiagnostics) -> impl Iterator<Item = StoppedService> {
+    answer.stopped_services.iter().cloned().map(|v1::ServiceStop { service, partitions, why, writer_nodes }| {
+        StoppedService { node: answer.node, service, partitions, why, writer_nodes }
+    })
 }
 
 /// One report of each broken link. Usually both of its ends report a *detour*: they reach each other through a third node.

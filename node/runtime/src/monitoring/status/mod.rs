@@ -7,7 +7,7 @@ pub(crate) use self::diagnostics::backup_state;
 pub use self::{
     diagnostics::{
         Backup, BrokenLink, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit,
-        StageLatency, TopicUsage,
+        StageLatency, StoppedService, TopicUsage,
     },
     warnings::{Finding, show_seconds, show_size},
 };
@@ -50,6 +50,7 @@ pub struct Status<'a> {
     services: Vec<ServiceNodes<'a>>,
     hold: Option<&'a Hold>,
     broken_links: &'a [BrokenLink],
+    stopped_services: &'a [StoppedService],
 }
 
 /// The nodes that a service needs, and those that run it.
@@ -201,6 +202,7 @@ impl ClusterReport {
             services: self.cluster.services.iter().map(ServiceNodes::from).collect(),
             hold: self.diagnostics.hold.as_ref(),
             broken_links: &self.diagnostics.broken_links,
+            stopped_services: &self.diagnostics.stopped_services,
         }
     }
 
@@ -390,7 +392,7 @@ mod tests {
                 r#""pendingMoves":3,"moves":[{"topic":"order","partition":2,"from":[1,2],"to":[4,2],"copied":70,"#,
                 r#""entries":100,"sinceMillis":1500,"waitsFor":"the disk of node 4 is full"}],"#,
                 r#""services":[{"name":"receipt","replication":3,"running":[2],"started":true}],"hold":null,"#,
-                r#""brokenLinks":[]}"#
+                r#""brokenLinks":[],"stoppedServices":[]}"#
             )
         );
     }

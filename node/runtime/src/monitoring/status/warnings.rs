@@ -3,7 +3,8 @@
 //!
 //! The limits are those of the alert rules in `deploy/monitoring/alerts.yaml`.
 use super::{
-    BrokenLink, Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit, StageLatency, TopicUsage,
+    BrokenLink, Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit, StageLatency, StoppedService,
+    TopicUsage,
 };
 use corduroy_log::telemetry::ElectionReason;
 use serde::Serialize;
@@ -65,6 +66,8 @@ impl Diagnostics {
     pub fn warnings(&self) -> Vec<Finding> {
         [
             self.link_warnings(),
+            self.stop_warnings(),
+            self.unfinished_updates(),
             self.held_work(),
             self.slow_parts(),
             self.late_consumers(),
@@ -79,6 +82,22 @@ impl Diagnostics {
     /// One warning for each link that is broken.
     pub fn link_warnings(&self) -> Vec<Finding> {
         self.broken_links.iter().map(report_broken_link).collect()
+    }
+
+    /// One warning for each service that has stopped on a node.
+    pub fn stop_warnings(&self) -> Vec<Finding> {
+        self.stopped_services.iter().map(report_stopped_service).collect()
+    }
+
+    fn unfinished_updates(&self) -> Vec<Finding> {
+        let finding = |(node, services): (&u64, &Vec<String>)| {
+            let text = format!(
+                "node {node} has a new build of {}, and leads none of it until a majority has that build",
+                services.join(", ")
+            );
+            Finding::new(text, "finish the update, or undo it")
+        };
+        self.waiting_builds.iter().map(finding).collect()
     }
 
     /// Warns that the cluster is held (restored from a backup, and not resumed yet), and lists what happens once it is resumed.
@@ -175,6 +194,21 @@ fn report_broken_link(BrokenLink { nodes: [one, other], through }: &BrokenLink) 
     Finding::new(
         format!("the link between nodes {one} and {other} is broken: their traffic goes through node {through}"),
         "both nodes run. Check the network, its MTU and the firewalls between their peer ports. Until then, keep the third node running",
+    )
+}
+
+fn report_stopped_service(StoppedService { node, service, partitions, why, writer_nodes }: &StoppedService) -> Finding {
+    let nodes = Vec::from_iter(writer_nodes.iter().map(u64::to_string)).join(", ");
+    let writers = match writer_nodes.len() {
+        0 => "no node runs that build now".into(),
+        1 => format!("node {nodes} runs that build"),
+        _ => format!("nodes {nodes} run that build"),
+    };
+
+    let partitions = counted(partitions.len() as u64, "partition");
+    Finding::new(
+        format!("service {service} has stopped on node {node}, in {partitions}: {why}"),
+        &format!("{writers}. Node {node} still stores the entries and votes, so nothing is lost"),
     )
 }
 

@@ -208,17 +208,28 @@ impl Aggregates {
         self.recent.rows.iter().map(|(key, value)| (&key.text, value.as_ref()))
     }
 
-    /// Copies the aggregates for a checkpoint. They go to a new table if at least `limit` bytes have changed, and at least an eighth
-    /// of the table or 256 MiB. So the bytes written stay proportional to the bytes changed. A new table is also written if most
-    /// rows of the old one are deleted, because deletions count as only a few changed bytes.
+    /// Whether at least `limit` bytes have changed, and at least an eighth of the table or 256 MiB.
+    pub(crate) fn is_over(&self, limit: u64, others: OtherRows) -> bool {
+        let max_carried = (self.table.as_ref().map_or(0, Table::bytes) / 8).min(MAX_CARRIED);
+        self.recent.bytes + others.changed_bytes >= limit.max(max_carried).max(1)
+    }
+
+    /// Bytes of the rows that are in memory.
+    #[cfg(feature = "testing")]
+    pub(crate) fn bytes_in_memory(&self) -> u64 {
+        self.recent.bytes + self.frozen.bytes
+    }
+
+    /// Copies the aggregates for a checkpoint. They go to a new table if their changes are [over the limit](Self::is_over). So the
+    /// bytes written stay proportional to the bytes changed. A new table is also written if most rows of the old one are deleted,
+    /// because deletions count as only a few changed bytes, or if the old one is a scratch table, which no checkpoint can name.
     pub(crate) fn freeze(&mut self, limit: u64, others: OtherRows) -> TableImage {
         let table_bytes = self.table.as_ref().map_or(0, Table::bytes);
-        let max_carried = (table_bytes / 8).min(MAX_CARRIED);
         let may_have_shrunk = self.recent.bytes > 0 || others.are_in_table;
         let has_shrunk =
             may_have_shrunk && table_bytes.saturating_sub(limit) / 2 > self.bytes.saturating_add(others.bytes);
-        let has_changed = self.recent.bytes + others.changed_bytes >= limit.max(max_carried).max(1);
-        let is_due = has_changed || has_shrunk || others.need_new_table;
+        let is_scratch = self.table.as_ref().is_some_and(Table::is_scratch);
+        let is_due = self.is_over(limit, others) || has_shrunk || others.need_new_table || is_scratch;
         if self.frozen.rows.is_empty() && !is_due {
             return self.table.clone().map_or(TableImage::None, TableImage::Unchanged);
         }

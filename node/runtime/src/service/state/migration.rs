@@ -6,18 +6,22 @@
 //! all replicas, because an aggregate depends only on its own events and on the state of the partition.
 //!
 //! `Lineage` says whether a state is exact (comparable between replicas), migrated, or being replaced by such a copy.
-use super::{State, aggregates::Aggregates};
+use super::{
+    MemoryLimit, ScratchTable, State,
+    aggregates::{Aggregates, OtherRows},
+};
 use crate::service::{CodecError, Service, Storable};
 use corduroy_log::Table;
 use corduroy_proto::runtime::{self as pb, Lineage};
 use prost::Message as _;
 
 impl State {
-    /// Restores a state of an earlier version. Its aggregates are in memory until the next checkpoint.
+    /// Restores a state of an earlier version.
     pub(crate) fn migrate<S: Service>(
         stored: &pb::ServiceState,
         table: Option<Table>,
         version: u32,
+        memory: &MemoryLimit,
     ) -> Result<Self, CodecError> {
         let has_events = stored.end > 0;
         let partition = has_events.then(|| S::migrate_partition(version, &stored.partition)).transpose();
@@ -31,10 +35,20 @@ impl State {
             let migrated = S::migrate(version, &row).and_then(|state| state.to_stored_checked());
             let migrated = migrated.map_err(|why| why.context(format_args!("aggregate {key:?}")))?;
             state.aggregates.replace(&key, None, Some(migrated));
+            state.limit_memory(memory);
         }
 
         state.lineage = if has_events { Lineage::Migrated } else { Lineage::Exact };
         Ok(state)
+    }
+
+    /// Moves the aggregates into a scratch table, if too many are in memory.
+    fn limit_memory(&mut self, memory: &MemoryLimit) {
+        if self.is_over(memory.bytes, OtherRows::default())
+            && let Some(ScratchTable { freeze, table }) = memory.write(self.freeze(memory.bytes, OtherRows::default()))
+        {
+            drop(self.table_written(freeze, table));
+        }
     }
 
     /// Checks that this build would store the same bytes for each value.

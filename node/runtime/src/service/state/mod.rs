@@ -15,8 +15,11 @@ use std::{any::Any, sync::Arc};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub(crate) mod aggregates;
+mod memory_limit;
 mod migration;
 mod typed;
+
+pub(crate) use memory_limit::{MemoryLimit, ScratchTable};
 
 /// A queue of effects of one type.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -287,6 +290,12 @@ impl State {
         self.aggregates.bytes()
     }
 
+    /// Bytes of the aggregates that are in memory.
+    #[cfg(feature = "testing")]
+    pub(crate) fn bytes_in_memory(&self) -> u64 {
+        self.aggregates.bytes_in_memory()
+    }
+
     /// The checkpoint's table: the sorted file with the aggregates that have not changed lately.
     pub(crate) fn table(&self) -> Option<&Table> {
         self.aggregates.table()
@@ -295,6 +304,11 @@ impl State {
     /// The aggregates for the table of a checkpoint. If more than `limit` bytes have changed, that is a new table.
     pub(crate) fn freeze(&mut self, limit: u64, others: OtherRows) -> TableImage {
         self.aggregates.freeze(limit, others)
+    }
+
+    /// Whether so many rows have changed that they should move from memory into a table.
+    pub(crate) fn is_over(&self, limit: u64, others: OtherRows) -> bool {
+        self.aggregates.is_over(limit, others)
     }
 
     /// Replaces the rows that were frozen under this number by the table they were written to. Returns the replaced

@@ -148,7 +148,7 @@ pub fn decide(data: &[u8]) {
             drawn
         };
         let leader = Executor::new(replica.service.clone(), place, &limits, draw).max_age(max_age);
-        let machine = ReplicaMachine::new(replica.clone(), Arc::new(|conflict| panic!("{conflict:?}")), ());
+        let machine = ReplicaMachine::new(replica.clone(), Arc::new(|objection| panic!("{objection:?}")), ());
         let now = 10_000_000;
         let commands = 0;
         let events = 0;
@@ -181,7 +181,8 @@ impl Harness<'_, '_> {
         } else {
             let id = LogId { term: 1, index: self.index + 1 };
             let sealed = FoldBench::command_batch(&batch);
-            self.machine.apply(CommittedEntry { id, base: self.replica.state().end(), batch: &sealed });
+            let applied = self.machine.apply(CommittedEntry { id, base: self.replica.state().end(), batch: &sealed });
+            applied.unwrap_or_else(|fault| panic!("{fault}"));
             self.leader.remove_applied(&commands);
             (self.index, self.sequence) = (id.index, self.sequence + 1);
         }

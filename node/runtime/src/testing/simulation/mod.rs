@@ -240,13 +240,17 @@ impl<O: Clone + Send + Sync + 'static> Simulator for Driven<O> {
 
         let ended = quietly(|| run::run(&sim, plan, &history, previous.clone(), add_fakes, *allows_dead_letters));
         let halt = plan::NODES.into_iter().find_map(|node| Some(format!("node {node}: {}", sim.world().halted(node)?)));
+        let stop = plan::NODES
+            .into_iter()
+            .find_map(|node| Some(format!("node {node}: {}", sim.world().stopped_service(node)?)));
         quietly(|| sim.run(stop_nodes)).ok();
 
         let mut history = lock(&history);
         let letter = history.dead_letter.take().filter(|_| !allows_dead_letters);
         let built_in = [
             ("an effect cannot be simulated", history.broken_effect.take()),
-            ("a node has halted (after DIVERGED, give the events to `Rules`)", halt),
+            ("a node has halted", halt),
+            ("a service has stopped (if `evolve` is not deterministic, give the events to `Rules`)", stop),
             ("an input has become a dead letter", letter),
             ("the run cannot go on", ended.as_ref().err().map(ToString::to_string)),
         ];

@@ -107,13 +107,20 @@ impl Plan {
         Plan { seed, setup, actions, faults }
     }
 
-    /// Adds the steps of a rolling update, spread over the workload.
+    /// Adds the steps of a rolling update. A majority gets the new build early, because it leads only then. The last node gets it
+    /// later, or after the workload.
     pub(super) fn with_updates(mut self) -> Self {
         let mut rng = SeededRng::named(self.seed, "updates");
-        let times: Vec<Duration> = self.actions.iter().map(|(at, _)| *at).chain([Duration::ZERO]).collect();
+        let times: Vec<Duration> = [Duration::ZERO].into_iter().chain(self.actions.iter().map(|(at, _)| *at)).collect();
+        let (early, late) = times.split_at(times.len().div_ceil(3));
+
         for node in NODES {
             let update = Disturbance::Update(node, rng.millis(0..=300));
-            self.faults.push((rng.pick(&times), update));
+            if Some(&node) != NODES.last() {
+                self.faults.push((rng.pick(early), update));
+            } else if !late.is_empty() && rng.pick(&[true, false]) {
+                self.faults.push((rng.pick(late), update));
+            }
         }
         self.faults.sort_by_key(|(at, _)| *at);
         self

@@ -332,6 +332,10 @@ impl Run<'_> {
     /// Ends the run at a halt, which a restart would hide.
     fn check_halts(&self) {
         assert!(NODES.into_iter().all(|node| self.sim.world().halted(node).is_none()), "a node has halted");
+        assert!(
+            NODES.into_iter().all(|node| self.sim.world().stopped_service(node).is_none()),
+            "a service has stopped"
+        );
     }
 
     async fn update(&self, node: NodeId, down: Duration) {
@@ -344,6 +348,13 @@ impl Run<'_> {
         let build = self.build.clone();
         self.cluster.deploy(node, move |node| build(node)).await;
         self.cluster.ready().await;
+
+        // The last old node leads everything by now. Restart it, so that the new build leads while the old one follows.
+        let outdated = Vec::from_iter(self.outdated.borrow().clone());
+        if let [last] = outdated[..] {
+            self.restart(last).await;
+            self.cluster.ready().await;
+        }
     }
 
     /// When the first of the timers for which `counts` holds is due. `None` also after an effect has broken the run.
