@@ -520,7 +520,7 @@ impl Writer<'_> {
         for replica in &replicas {
             let id = replica.log.id();
             let own = listeners.iter().filter(|listener| listener.source.log.id() == id);
-            let offset = own.map(|listener| listener.read).fold(replica.trim, Offset::min);
+            let offset = own.map(|listener| listener.read.unwrap_or_default()).fold(replica.trim, Offset::min);
             // Write the batch even if it trims nothing, because it sets the log time.
             let trim = seal_cursors(&[CursorChange::trim(offset)], time);
 
@@ -634,7 +634,8 @@ impl Writer<'_> {
 struct Listener<'a> {
     name: &'a str,
     source: &'a Replica,
-    read: Offset,
+    /// `None`: it has not chosen its start yet.
+    read: Option<Offset>,
 }
 
 impl<'a> Listener<'a> {
@@ -649,12 +650,9 @@ impl<'a> Listener<'a> {
 
         let mut all = Vec::new();
         for listener in replicas {
+            let offsets = BTreeMap::from_iter(listener.applied.source_offsets());
             for source in replicas.iter().filter(|source| listens.contains(&(topic(listener), topic(source)))) {
-                all.push(Listener {
-                    name: &listener.name,
-                    source,
-                    read: listener.applied.source_offset(source.log.id()),
-                });
+                all.push(Listener { name: &listener.name, source, read: offsets.get(&source.log.id()).copied() });
             }
         }
         all
@@ -663,10 +661,11 @@ impl<'a> Listener<'a> {
     /// A warning if the next record that the listener would read is deleted. That is no error, because a service keeps its
     /// offsets of topics that it does not listen to any more.
     fn warning(&self) -> Option<String> {
-        let Listener { name, read, .. } = self;
+        let name = self.name;
+        let read = self.read?;
         let source = &self.source.name;
         let start = self.source.applied.start();
-        (*read < start).then(|| {
+        (read < start).then(|| {
             format!(
                 "{source} begins at offset {start}, and {name} has read up to {read}: it cannot continue if it still \
                  listens to it"

@@ -24,6 +24,7 @@ pub struct CommandBatch {
     /// Log time of its events.
     pub time: Timestamp,
     /// The offsets read from each source. The batch is rejected unless each range starts at the next offset of its source.
+    /// The first range of a source may start at any offset, and may be empty.
     pub sources: BTreeMap<PartitionId, Range<Offset>>,
     /// Data for the service's own state machine on every replica ([`Machine`](crate::partition::Machine)).
     pub effects: Bytes,

@@ -126,7 +126,7 @@ impl Partition {
         self.core.applied.next_command_batch(term)
     }
 
-    /// Next offset to read from a source, according to the applied entries.
+    /// Next offset to read from a source, according to the applied entries. 0 if none of them has named the source.
     pub fn source_offset(&self, partition: PartitionId) -> Offset {
         self.core.applied.source_offset(partition)
     }

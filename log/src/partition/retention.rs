@@ -276,7 +276,8 @@ impl Partition {
     }
 
     /// The next offset that this partition's service reads of a source. `None`: it does not listen to the topic, or that offset is
-    /// deleted, so that the service can never continue.
+    /// deleted, so that the service can never continue. A service that has not recorded its start yet may choose any record that is
+    /// kept, so it needs all of them.
     ///
     /// # Errors
     /// The service does not run on this node, or this replica may be behind.
@@ -288,7 +289,10 @@ impl Partition {
             return Ok(None);
         }
 
-        let offset = || Some(self.source_offset(PartitionId(request.source))).filter(|read| *read >= request.start);
+        let offset = || {
+            let cursor = self.source_offsets().into_iter().find(|(source, _)| *source == PartitionId(request.source));
+            Some(cursor.map_or(request.start, |(_, read)| read)).filter(|read| *read >= request.start)
+        };
         if offset().is_none() {
             self.core.await_consistency(Consistency::Linearizable).await?;
         }

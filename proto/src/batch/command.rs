@@ -6,7 +6,7 @@ use super::Batch;
 use bytes::{Buf, BufMut, Bytes};
 
 /// The range of a source that a command batch has read. The batch is rejected unless the service has read that source exactly up to
-/// `from`. An accepted batch advances that offset to `to`.
+/// `from`, or no earlier batch has named the source. An accepted batch advances that offset to `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SourceAdvance {
     /// Raw id of the partition that was read.

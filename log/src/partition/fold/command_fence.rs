@@ -5,7 +5,8 @@
 //!
 //! A leader decides ahead of the applied state, and may be deposed without knowing it. This check makes that harmless: a command batch
 //! states its term, and its number among the command batches of that term. Every replica rejects it in an entry of another term, or if a
-//! batch before it is missing. A batch is also rejected if it did not read a source from exactly the next offset on.
+//! batch before it is missing. A batch is also rejected if it did not read a source from exactly the next offset on. The
+//! first batch that names a source may begin at any offset, so the start of a source is chosen once.
 use super::{Rejection, SnapshotError};
 use crate::{
     batch::Batch,
@@ -31,7 +32,7 @@ impl CommandFence {
         if self.term == term { self.count } else { 0 }
     }
 
-    /// Next offset to read from a source.
+    /// Next offset to read from a source. 0 if no batch has named it.
     pub(crate) fn source_offset(&self, partition: PartitionId) -> Offset {
         self.sources.get(&partition).copied().unwrap_or_default()
     }
@@ -51,7 +52,7 @@ impl CommandFence {
 
         let mut before: Option<PartitionId> = None;
         for (partition, read) in batch.sources() {
-            let at = self.source_offset(partition);
+            let at = self.sources.get(&partition).copied().unwrap_or(read.start);
             // Sources must be in ascending order, which rules out duplicates.
             let twice = before.replace(partition).is_some_and(|before| before >= partition);
             if read.start != at || read.end < at || twice {
@@ -162,6 +163,15 @@ mod tests {
         assert_eq!(log.add(2, &batch(2, 0, 1, &[(ORDERS, 9, 10)])), Verdict::Accepted, "also in the next term");
     }
 
+    #[test]
+    fn source_begins_at_any_offset_but_only_once() {
+        let mut log = Folding::new();
+        let source = |partition, at| Verdict::Rejected(Rejection::Source { partition, at });
+        assert_eq!(log.add(1, &batch(1, 0, 0, &[(ORDERS, 7, 7), (SEATS, 0, 0)])), Verdict::Accepted);
+        assert_eq!(log.add(1, &batch(1, 1, 0, &[(ORDERS, 9, 9)])), source(ORDERS, 7));
+        assert_eq!(log.add(1, &batch(1, 1, 0, &[(SEATS, 9, 9)])), source(SEATS, 0), "offset 0 is a start, too");
+    }
+
     /// No leader writes such a batch, but all replicas must treat it alike.
     #[test]
     fn command_batch_with_duplicate_source_is_rejected() {
@@ -190,18 +200,18 @@ mod tests {
             let mut log = Folding::new();
             let mut term = 1;
             let mut chain = (0, 0);
-            let mut read = 0;
+            let mut read: Option<Offset> = None;
             let mut events = 0;
             for (number, (later, lag, sequence, count, from, len)) in steps.into_iter().enumerate() {
                 term += later / 2;
                 let decided = batch(term.saturating_sub(lag), sequence, count, &[(ORDERS, from, from + len)]);
                 let expected = decided.term == term
                     && sequence == (if chain.0 == term { chain.1 } else { 0 })
-                    && from == read;
+                    && read.is_none_or(|read| from == read);
                 let accepted = log.add(term, &decided) == Verdict::Accepted;
                 prop_assert_eq!(accepted, expected);
                 if accepted {
-                    (chain, read, events) = ((term, sequence + 1), from + len, events + count as u64);
+                    (chain, read, events) = ((term, sequence + 1), Some(from + len), events + count as u64);
                 }
                 prop_assert_eq!(log.0.end, events);
                 if number == restored {

@@ -27,9 +27,9 @@ impl Model {
 
     /// Returns whether a batch is accepted in an entry of this term, and applies it to the model if so.
     fn take(&mut self, term: Term, batch: &CommandBatch) -> bool {
-        let at = |partition: &PartitionId| self.sources.get(partition).copied().unwrap_or_default();
-        let fits =
-            |(partition, read): (&PartitionId, &Range<Offset>)| read.start == at(partition) && read.end >= read.start;
+        let fits = |(partition, read): (&PartitionId, &Range<Offset>)| {
+            self.sources.get(partition).is_none_or(|at| read.start == *at) && read.end >= read.start
+        };
         let accepted = batch.term == term && batch.sequence == self.next(term) && batch.sources.iter().all(fits);
         if accepted {
             (self.term, self.count) = (term, batch.sequence + 1);
