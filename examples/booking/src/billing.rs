@@ -62,7 +62,7 @@ impl Aggregate for Billing {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.events::<Seats>(|event, to| match event.data {
+        on.events::<Seats>(Start::Earliest, |event, to| match event.data {
             seats::Event::Held(order) => to.send(order.customer.clone(), Command::Start(Payment::Charge(order))),
             seats::Event::PaidTooLate(order) => to.send(order.customer.clone(), Command::Start(Payment::Refund(order))),
             _ => {}

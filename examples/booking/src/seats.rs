@@ -70,7 +70,7 @@ impl Aggregate for Seats {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.events::<Billing>(|event, to| match event.data {
+        on.events::<Billing>(Start::Earliest, |event, to| match event.data {
             billing::Event::Charged(order) => to.send(order.seat.clone(), Command::Confirm(order)),
             billing::Event::Declined(order) => to.send(order.seat.clone(), Command::Release(order)),
             billing::Event::Refunded(_) => {}

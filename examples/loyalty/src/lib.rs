@@ -54,6 +54,7 @@ impl Aggregate for Loyalty {
 
     fn sources(&self, on: &mut Sources<Self>) {
         on.oneof::<OrderContract, _>(
+            Start::Earliest,
             |event| event.event,
             |event, _position, to| {
                 if let OrderEvent::Delivered(order) = event

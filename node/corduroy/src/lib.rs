@@ -60,7 +60,7 @@ pub use corduroy_runtime::{
     program, projection, prost, schemars,
     service::{
         self, Aggregate, At, CodecError, Contract, Decide, Effect, EffectError, EffectResult, Head, IndexKey,
-        IndexQuery, Input, Job, Origin, Page, Raw, Received, Recipients, Refusal, Service, Sources, Storable,
+        IndexQuery, Input, Job, Origin, Page, Raw, Received, Recipients, Refusal, Service, Sources, Start, Storable,
         Timestamp, Unreadable, contract, protobuf,
     },
     streams,
@@ -72,7 +72,7 @@ pub use tokio;
 pub mod prelude {
     pub use crate::{
         Aggregate, App, Caller, Decide, Effect, EffectError, EffectResult, IndexKey, IndexQuery, Job, Json, Page,
-        Problem, Refusal, Right, Routes, Sources, Timestamp,
+        Problem, Refusal, Right, Routes, Sources, Start, Timestamp,
         axum::{Extension, extract::State, http::StatusCode},
         contract,
         http::{Path, Query, delete, get, patch, post, put},

@@ -49,7 +49,7 @@ impl Aggregate for Counter {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<Add>("additions", |add, to| to.send(add.key, add.data));
+        on.topic::<Add>("additions", Start::Earliest, |add, to| to.send(add.key, add.data));
     }
 
     fn evolve(count: &mut Count, event: &Added) {

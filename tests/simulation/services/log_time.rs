@@ -7,7 +7,7 @@ use corduroy_runtime::{
     calls::{CommandAnswer, CommandError, CommandOptions, Services},
     config::{ServiceConfig, StateLimits},
     service::{
-        At, CommandId, Decide, Head, Input, Origin, Refusal, Service, Sources, contract, partition_of, protobuf,
+        At, CommandId, Decide, Head, Input, Origin, Refusal, Service, Sources, Start, contract, partition_of, protobuf,
     },
     testing::{ServiceSim, SimServices},
 };
@@ -370,7 +370,7 @@ impl Service for Readers {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<corduroy_runtime::service::Raw>("news", |event, to| {
+        on.topic::<corduroy_runtime::service::Raw>("news", Start::Earliest, |event, to| {
             to.send(event.key, ());
         });
     }

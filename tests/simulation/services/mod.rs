@@ -7,6 +7,7 @@ mod engine;
 mod log_time;
 mod retention;
 mod sessions;
+mod starts;
 mod state_tables;
 mod versions;
 mod void_before_hold;

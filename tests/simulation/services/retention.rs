@@ -1,10 +1,8 @@
 //! Services whose topics have a retention, in virtual time.
 use corduroy_log::{Config, Log, NewRecord, NewTopic, NodeId, Retention, RetentionDelay, wal::Space};
 use corduroy_runtime::{
-    Registry,
-    calls::Services,
-    config,
-    service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract},
+    Registry, config,
+    service::{At, Contract as _, Decide, Head, Input, Refusal, Service, Sources, Start, contract},
     testing::{ServiceSim, SimServices},
 };
 use std::{
@@ -40,7 +38,7 @@ impl Service for Counter {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<corduroy_runtime::service::Raw>(NEWS, |event, to| {
+        on.topic::<corduroy_runtime::service::Raw>(NEWS, Start::Earliest, |event, to| {
             to.send(event.key, ());
         });
     }
@@ -212,32 +210,6 @@ fn service_catches_up_with_a_source_that_has_filled_all_disks() {
             assert_eq!(cluster.command::<Counter>("ann", &()).await.unwrap().value, 500);
         });
     }
-}
-
-#[test]
-fn service_that_is_added_after_a_trim_says_why_it_cannot_listen() {
-    ServiceSim::seed(2).run(async |sim| {
-        let is_enabled = Arc::new(AtomicBool::new(false));
-        let enabled = is_enabled.clone();
-        let node = move |node: Registry| if enabled.load(Ordering::Relaxed) { node.service(Counter) } else { node };
-        let cluster = sim.cluster(1, node).await;
-        cluster.logs().create_topic(NewTopic { retention: SHORT, ..NewTopic::new(NEWS, 1) }).await.unwrap();
-        publish(&cluster, "ann").await;
-        sim.sleep(20 * SECOND).await;
-        assert_eq!(kept(&cluster, NEWS).0, 1);
-
-        cluster.kill(1);
-        is_enabled.store(true, Ordering::Relaxed);
-        cluster.restart(1).await;
-        sim.sleep(5 * SECOND).await;
-        publish(&cluster, "bob").await;
-        sim.sleep(20 * SECOND).await;
-        let loops = cluster.on(1, async |services: Services| format!("{:?}", services.loops().status())).await;
-        let why = "counter/0 cannot listen to news, because it needs all events from offset 0 on";
-        assert!(loops.as_ref().unwrap().contains(why), "{loops:?}");
-        assert_eq!(cluster.aggregates::<Counter>(1).await, [].into(), "it skips no event");
-        assert_eq!(kept(&cluster, NEWS).0, 2, "it does not stop the retention");
-    });
 }
 
 #[test]

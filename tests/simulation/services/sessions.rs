@@ -3,7 +3,7 @@ use corduroy_log::{Consistency, NewRecord, NewTopic};
 use corduroy_proto::runtime::query_call::What;
 use corduroy_runtime::{
     calls::{CommandOptions, Services},
-    service::{At, CommandId, Decide, Head, Input, Refusal, Service, Sources, contract},
+    service::{At, CommandId, Decide, Head, Input, Refusal, Service, Sources, Start, contract},
     testing::ServiceSim,
 };
 use std::time::Duration;
@@ -25,7 +25,7 @@ impl Service for FailingReader {
     fn evolve(_: &mut Option<u64>, _: &str, (): &(), _: At) {}
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<corduroy_runtime::service::Raw>("news", |_, to| {
+        on.topic::<corduroy_runtime::service::Raw>("news", Start::Earliest, |_, to| {
             to.invalid("this service can read no event");
         });
     }

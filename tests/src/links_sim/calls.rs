@@ -4,7 +4,7 @@ use corduroy_proto::groups::{GroupCall, HeartbeatRequest, Member, Subscription, 
 use corduroy_runtime::{
     calls::{CommandOptions, Services},
     groups::{self, Groups},
-    service::{Aggregate, Contract as _, Decide, Refusal, Sources, contract},
+    service::{Aggregate, Contract as _, Decide, Refusal, Sources, Start, contract},
     testing::SimServices,
 };
 use std::{
@@ -52,7 +52,7 @@ impl Aggregate for Ledger {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.events::<Orders>(|event, to| to.send(event.key, ()));
+        on.events::<Orders>(Start::Earliest, |event, to| to.send(event.key, ()));
     }
 }
 

@@ -4,7 +4,7 @@
 //! They check themselves on every replica. Each event contains the sum on which it was decided, so a decision on
 //! outdated state is noticed even if the final sums are correct. Log time must never decrease, and timers must fire in
 //! order, and not before they are due.
-use corduroy_runtime::service::{At, Decide, Head, Input, Refusal, Service, Sources, contract, protobuf};
+use corduroy_runtime::service::{At, Decide, Head, Input, Refusal, Service, Sources, Start, contract, protobuf};
 use std::time::Duration;
 
 /// State of a till.
@@ -184,7 +184,7 @@ impl Service for Ledger {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.events::<Till>(|event, to| {
+        on.events::<Till>(Start::Earliest, |event, to| {
             let paid: Payment = event.data;
             to.send(event.key, LedgerEntry { amount: paid.amount, ..LedgerEntry::default() });
             if paid.amount.is_multiple_of(2) {

@@ -57,7 +57,7 @@ impl Aggregate for Shows {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<PriceChange>("prices", |record, to| match record.header("currency") {
+        on.topic::<PriceChange>("prices", Start::Earliest, |record, to| match record.header("currency") {
             None | Some("EUR") => to.send(record.key, Command::SetPrice { cents: record.data.cents }),
             Some(other) => to.invalid(format!("unknown currency {other}")),
         });

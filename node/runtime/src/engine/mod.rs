@@ -9,6 +9,9 @@
 // A partition on one node: applies its log, and releases the callers that wait for answers.
 pub(crate) mod replica;
 
+// Where a new source or projection begins, and how it gets states before events.
+mod start;
+
 // Decides the inputs of a partition: commands, events of sources, timers and results of effects.
 pub(crate) mod leader;
 

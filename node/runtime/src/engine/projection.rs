@@ -254,7 +254,13 @@ async fn follow<P: Projection>(
         for records in page.chunks(BATCH_EVENTS) {
             let mut events = Vec::new();
             for record in records {
-                let source = SourceCause { topic: topic.into(), partition, offset: record.offset, time: record.time.0 };
+                let source = SourceCause {
+                    topic: topic.into(),
+                    partition,
+                    offset: record.offset,
+                    time: record.time.0,
+                    is_state: false,
+                };
                 let event = Received::decode(P::Source::read_event, &source, &record.clone().into());
                 events.push(event.map_err(|error| format!("{topic}/{partition} at {}: {error}", record.offset))?);
                 position.offsets[partition as usize] = record.offset + 1;

@@ -13,6 +13,7 @@ use crate::{
             Observer,
             rehearsal::{Rehearsal, RehearsalResult},
         },
+        start::ReadPage,
     },
     groups::{Groups, Mailbox},
     service::{AnyService, Decoder, Effect, EffectFunction, EffectFunctions, EffectResult, Job, Service, erase},
@@ -339,7 +340,7 @@ impl Registry {
 
     /// Creates the missing topics of this node's services, and leads their partitions until the log stops. The functions of effects
     /// get `node`.
-    pub(crate) fn start(&self, log: &Log, node: Arc<dyn Any + Send + Sync>) {
+    pub(crate) fn start(&self, log: &Log, node: Arc<dyn Any + Send + Sync>, read_page: &ReadPage) {
         if self.log.set(log.clone()).is_err() {
             unreachable!("a registry is used for one start of a node");
         }
@@ -353,6 +354,7 @@ impl Registry {
                 time_floor: self.time_floor.clone(),
                 effects: self.effects.clone(),
                 node: node.clone(),
+                read_page: read_page.clone(),
             }));
             drop(world::spawn(self.clone().create_topic(log.clone(), host.name(), host.partitions)));
         }

@@ -51,10 +51,10 @@ impl<const N: usize> Service for Notes<N> {
     fn sources(&self, on: &mut crate::service::Sources<Self>) {
         match N {
             1 => {
-                on.events::<Notes>(|_, _| {});
-                on.topic::<String>("signups", |_, _| {});
+                on.events::<Notes>(crate::service::Start::Earliest, |_, _| {});
+                on.topic::<String>("signups", crate::service::Start::Earliest, |_, _| {});
             }
-            6 => on.topic::<String>("Bad Name", |_, _| {}),
+            6 => on.topic::<String>("Bad Name", crate::service::Start::Earliest, |_, _| {}),
             _ => {}
         }
     }

@@ -1,7 +1,7 @@
 //! A service without its types. The engine knows only [`AnyService`], whose commands, events and states are bytes. So the engine is
 //! compiled once, and only this adapter is compiled for each service.
 use super::{
-    CodecError, Decision, DecisionContext, Decoder, IndexKey, Input, Origin, Place, Reply, Service, Sources,
+    CodecError, Decision, DecisionContext, Decoder, IndexKey, Input, Origin, Place, Reply, Service, Sources, Start,
     Storable as _, Unreadable, call_decide, encoded, set_schedules,
     sources::InvalidSources,
     state::{MemoryLimit, State},
@@ -9,7 +9,7 @@ use super::{
 use bytes::Bytes;
 use corduroy_log::{NewRecord, Offset, Record, Table, Timestamp};
 use corduroy_proto::runtime as pb;
-use std::{any::type_name, sync::Arc};
+use std::{any::type_name, collections::BTreeMap, sync::Arc};
 
 /// What a service declares.
 pub(crate) struct ServiceInfo {
@@ -22,6 +22,8 @@ pub(crate) struct ServiceInfo {
     pub event_format: u32,
     /// The topics that it reads.
     pub topics: Vec<String>,
+    /// Where it begins in each of them.
+    pub starts: BTreeMap<String, Start>,
     /// Those of these topics that it expects to be services.
     pub peers: Vec<&'static str>,
     pub decoder: Decoder,
@@ -133,6 +135,7 @@ pub(crate) fn erase<S: Service>(service: Arc<S>) -> Arc<dyn AnyService> {
         state_version: S::STATE_VERSION,
         event_format: S::EVENT_FORMAT,
         topics: sources.topics(),
+        starts: sources.starts(),
         peers: sources.services.clone(),
         decoder: Decoder::of::<S>(),
     };

@@ -65,7 +65,7 @@ pub use self::{
     json::{Content, Decoder},
     page::{Page, Row},
     refusal::Refusal,
-    sources::{EventPosition, Received, Recipients, Sources, Unreadable},
+    sources::{EventPosition, Received, Recipients, Sources, Start, Unreadable},
 };
 pub(crate) use self::{
     decide::{Fault, Outcome, Reply},

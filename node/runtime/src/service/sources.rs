@@ -7,23 +7,45 @@ use super::{
 use bytes::Bytes;
 use corduroy_log::{NewRecord, Timestamp};
 use corduroy_proto::{Header, runtime as pb};
+use std::collections::BTreeMap;
 
 type Route<S> =
     Box<dyn Fn(&pb::SourceCause, &NewRecord, &mut Recipients<'_, S>) -> Result<(), Unreadable> + Send + Sync>;
 
+/// Where a new source or projection begins. It is used once: from then on the reader continues at its stored position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// At the first record that is kept. A service executes commands for all of that history, with their effects.
+    Earliest,
+    /// After the last record that exists when the reader first runs. If a service runs before the topic of its source is created, it
+    /// reads all records of that topic.
+    Latest,
+    /// With the current state of each aggregate, followed by the events after that state. For projections; a service calls
+    /// [`Sources::states_and_events`], which also describes the limits.
+    States,
+}
+
 /// The sources of a service. Declaring a source subscribes to it.
 ///
-/// Every partition of the service reads each record once, from the first one on, and in the order of its partition. It
+/// Every partition of the service reads each record once, from the [`Start`] of the source on, and in the order of its partition. It
 /// waits for a topic that does not exist yet. The function of a source turns a record into commands. It may be called
 /// more than once, so it must have no other effect.
 ///
 /// A record that does not decode becomes a dead letter. So does one whose commands together exceed a quarter of
 /// `limits.batch`: by default 1 MiB, or about 10,000 small ones.
 pub struct Sources<S: Service> {
-    routes: Vec<(String, Route<S>)>,
+    declared: Vec<DeclaredSource<S>>,
     pub(super) schedules: Vec<DeclaredSchedule<S::Command>>,
     /// The topics that belong to services.
     pub(crate) services: Vec<&'static str>,
+}
+
+/// A topic that a service reads.
+struct DeclaredSource<S: Service> {
+    topic: String,
+    start: Start,
+    events: Route<S>,
+    states: Option<Route<S>>,
 }
 
 /// The arguments of [`Sources::schedule`].
@@ -40,6 +62,8 @@ pub(super) struct DeclaredSchedule<C> {
 pub(crate) enum InvalidSources {
     #[error("the source {topic:?} is declared twice: handle all of its records in one function")]
     Duplicate { topic: String },
+    #[error("the source {topic:?} begins with states, but has no function for them: use `states_and_events`")]
+    NoStateFunction { topic: String },
     #[error(transparent)]
     Schedule(#[from] ScheduleError),
     /// The command of a schedule cannot be stored.
@@ -49,7 +73,7 @@ pub(crate) enum InvalidSources {
 
 impl<S: Service> Sources<S> {
     pub(crate) fn of(service: &S) -> Self {
-        let mut sources = Sources { routes: Vec::new(), schedules: Vec::new(), services: Vec::new() };
+        let mut sources = Sources { declared: Vec::new(), schedules: Vec::new(), services: Vec::new() };
         service.sources(&mut sources);
         sources
     }
@@ -57,36 +81,47 @@ impl<S: Service> Sources<S> {
     /// Reads the events of a service.
     pub fn events<C: Contract>(
         &mut self,
+        start: Start,
         route: impl Fn(Received<C::Event>, &mut Recipients<'_, S>) + Send + Sync + 'static,
     ) {
         self.services.push(C::NAME);
-        self.add(C::NAME, C::read_event, route);
+        self.add(C::NAME, start, Self::decoding(C::read_event, route), None);
+    }
+
+    /// Reads the current state of each aggregate of a service once, and then exactly the events after that state. An aggregate that
+    /// is created meanwhile comes either as a state or with all of its events. The other service keeps working, and its old events
+    /// need not be kept.
+    ///
+    /// The `offset` and `time` of a state tell when it was read: it includes the events below that offset. States are not converted
+    /// from other versions: one that does not decode as `C::State` becomes a dead letter.
+    ///
+    /// Events are matched with states by their key. So the result is wrong for a service whose events change other aggregates
+    /// ([`Service::concerns`]), and lacks the aggregates that exist only as part of a range ([`Service::seeded`]).
+    pub fn states_and_events<C: Contract>(
+        &mut self,
+        route_state: impl Fn(Received<C::State>, &mut Recipients<'_, S>) + Send + Sync + 'static,
+        route_event: impl Fn(Received<C::Event>, &mut Recipients<'_, S>) + Send + Sync + 'static,
+    ) {
+        let states = Self::decoding(<C::State as Storable>::from_stored, route_state);
+        self.services.push(C::NAME);
+        self.add(C::NAME, Start::States, Self::decoding(C::read_event, route_event), Some(states));
     }
 
     /// Reads a plain topic, whose values are JSON of the type `T`. [`Raw`](super::Raw) takes any bytes.
     pub fn topic<T: Storable>(
         &mut self,
         topic: &str,
+        start: Start,
         route: impl Fn(Received<T>, &mut Recipients<'_, S>) + Send + Sync + 'static,
     ) {
-        self.add(topic, T::from_stored, route);
-    }
-
-    fn add<T: 'static>(
-        &mut self,
-        topic: &str,
-        read: Read<T>,
-        route: impl Fn(Received<T>, &mut Recipients<'_, S>) + Send + Sync + 'static,
-    ) {
-        let route: Route<S> =
-            Box::new(move |source, record, to| Received::decode(read, source, record).map(|data| route(data, to)));
-        self.routes.push((topic.to_owned(), route));
+        self.add(topic, start, Self::decoding(T::from_stored, route), None);
     }
 
     /// Reads the events of a service that are protobuf messages with a `oneof`, which `field` returns. An event of a kind
     /// that only later builds know becomes a dead letter, as does one for which `route` fails.
     pub fn oneof<C: Contract, K: 'static>(
         &mut self,
+        start: Start,
         field: fn(C::Event) -> Option<K>,
         route: impl Fn(K, EventPosition<'_>, &mut Recipients<'_, S>) -> Result<(), Unreadable> + Send + Sync + 'static,
     ) {
@@ -95,7 +130,18 @@ impl<S: Service> Sources<S> {
             route(field(decode(C::read_event, source, record)?).ok_or_else(unknown)?, EventPosition::of(source), to)
         });
         self.services.push(C::NAME);
-        self.routes.push((C::NAME.to_owned(), route));
+        self.add(C::NAME, start, route, None);
+    }
+
+    fn decoding<T: 'static>(
+        read: Read<T>,
+        route: impl Fn(Received<T>, &mut Recipients<'_, S>) + Send + Sync + 'static,
+    ) -> Route<S> {
+        Box::new(move |source, record, to| Received::decode(read, source, record).map(|data| route(data, to)))
+    }
+
+    fn add(&mut self, topic: &str, start: Start, events: Route<S>, states: Option<Route<S>>) {
+        self.declared.push(DeclaredSource { topic: topic.to_owned(), start, events, states });
     }
 
     /// Sends a command to an aggregate on a schedule: the five fields of cron and a time zone, such as
@@ -107,14 +153,23 @@ impl<S: Service> Sources<S> {
     }
 
     pub(crate) fn topics(&self) -> Vec<String> {
-        self.routes.iter().map(|(topic, _)| topic.clone()).collect()
+        self.declared.iter().map(|source| source.topic.clone()).collect()
     }
 
-    /// Checks that no topic is declared twice, and that each schedule is valid.
+    pub(crate) fn starts(&self) -> BTreeMap<String, Start> {
+        self.declared.iter().map(|source| (source.topic.clone(), source.start)).collect()
+    }
+
+    /// Checks that no topic is declared twice, and that each start and each schedule is valid.
     pub(crate) fn check(&self) -> Result<(), InvalidSources> {
         let topics = self.topics();
         if let Some((_, topic)) = topics.iter().enumerate().find(|(at, topic)| topics[..*at].contains(topic)) {
             return Err(InvalidSources::Duplicate { topic: topic.clone() });
+        }
+        if let Some(source) =
+            self.declared.iter().find(|source| source.start == Start::States && source.states.is_none())
+        {
+            return Err(InvalidSources::NoStateFunction { topic: source.topic.clone() });
         }
 
         for declared in &self.schedules {
@@ -131,8 +186,18 @@ impl<S: Service> Sources<S> {
         source: &pb::SourceCause,
         record: &NewRecord,
     ) -> Result<Recipients<'a, S>, Unreadable> {
-        let found = self.routes.iter().find(|(topic, _)| *topic == source.topic);
-        let (_, route) = found.ok_or_else(|| Unreadable(format!("{} is no source of {}", source.topic, S::NAME)))?;
+        let topic = &source.topic;
+        let found = self.declared.iter().find(|declared| declared.topic == *topic);
+        let declared = found.ok_or_else(|| Unreadable(format!("{topic} is no source of {}", S::NAME)))?;
+        let route = match &declared.states {
+            _ if !source.is_state => &declared.events,
+            Some(_) if record.null_value => {
+                let remedy = "read it, send its commands yourself, and discard this dead letter";
+                return Err(Unreadable(format!("the state of {topic} was too large for a dead letter: {remedy}")));
+            }
+            Some(states) => states,
+            None => return Err(Unreadable(format!("{} has no function for the states of {topic}", S::NAME))),
+        };
 
         let mut recipients = Recipients { place, commands: Vec::new(), can_wait: false, invalid: None };
         route(source, record, &mut recipients)?;
@@ -164,15 +229,21 @@ impl<'a> EventPosition<'a> {
     }
 
     pub(crate) fn to_stored(self) -> pb::SourceCause {
-        pb::SourceCause { topic: self.topic.into(), partition: self.partition, offset: self.offset, time: self.time.0 }
+        pb::SourceCause {
+            topic: self.topic.into(),
+            partition: self.partition,
+            offset: self.offset,
+            time: self.time.0,
+            is_state: false,
+        }
     }
 }
 
-/// An event or a record, decoded, with its position.
+/// An event, a record or a state, decoded, with its position.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Received<T> {
-    /// The event, or the value of the record.
+    /// The event, the value of the record, or the state.
     pub data: T,
     /// The key of the aggregate or of the record. Empty if the record has none, or one that is not UTF-8.
     pub key: String,
@@ -186,7 +257,7 @@ pub struct Received<T> {
     pub event_time_ms: Option<i64>,
     /// Number of its partition.
     pub partition: u32,
-    /// Its offset in that partition.
+    /// Its offset in that partition. A state includes the events below this offset.
     pub offset: u64,
     /// Its log time.
     pub time: Timestamp,
@@ -232,7 +303,8 @@ impl<T> Received<T> {
 type Read<T> = fn(&[u8]) -> Result<T, CodecError>;
 
 fn decode<T>(read: Read<T>, source: &pb::SourceCause, record: &NewRecord) -> Result<T, Unreadable> {
-    read(&record.value).map_err(|why| Unreadable(format!("not an event of {}: {why}", source.topic)))
+    let expected = if source.is_state { "a state" } else { "an event" };
+    read(&record.value).map_err(|why| Unreadable(format!("not {expected} of {}: {why}", source.topic)))
 }
 
 /// See [`Received::key`].

@@ -106,6 +106,16 @@ impl<S: Service> Rules<S> {
         self.receive_at(C::NAME, 0, 0, key, event).unwrap_or_else(|why| panic!("{why}"))
     }
 
+    /// As [`Rules::receive`], for the state of an aggregate ([`Sources::states_and_events`]).
+    ///
+    /// # Panics
+    /// The service does not read the states of `C`, or the state is invalid.
+    pub fn receive_state<C: Contract>(&mut self, key: &str, state: &C::State) -> Vec<Then<S>> {
+        let source =
+            pb::SourceCause { topic: C::NAME.into(), partition: 0, offset: 0, time: self.now.0, is_state: true };
+        self.deliver(&source, key, state).unwrap_or_else(|why| panic!("{why}"))
+    }
+
     /// As [`Rules::receive`], for a record at any position of any topic.
     ///
     /// # Errors
@@ -118,11 +128,20 @@ impl<S: Service> Rules<S> {
         key: &str,
         event: &impl Storable,
     ) -> Result<Vec<Then<S>>, Unreadable> {
-        let source = pb::SourceCause { topic: topic.into(), partition, offset, time: self.now.0 };
-        let record = NewRecord::new(checked(event)).with_key(key.to_owned());
-        let commands = self.sources.route(&self.place, &source, &record)?.commands;
+        let source = pb::SourceCause { topic: topic.into(), partition, offset, time: self.now.0, is_state: false };
+        self.deliver(&source, key, event)
+    }
 
-        let origin = Origin::Event(EventPosition::of(&source));
+    fn deliver(
+        &mut self,
+        source: &pb::SourceCause,
+        key: &str,
+        value: &impl Storable,
+    ) -> Result<Vec<Then<S>>, Unreadable> {
+        let record = NewRecord::new(checked(value)).with_key(key.to_owned());
+        let commands = self.sources.route(&self.place, source, &record)?.commands;
+
+        let origin = Origin::Event(EventPosition::of(source));
         let mut thens = Vec::new();
         for (key, command) in commands {
             thens.push(self.decide(&key, &command, origin, 0, None, &pb::Step::default()));
@@ -408,7 +427,7 @@ impl<S: Service> fmt::Debug for Then<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::{Aggregate, Decide, Sources, contract};
+    use crate::service::{Aggregate, Decide, Sources, Start, contract};
 
     struct Bell;
     contract!(Bell { name: "bell", command: u32, event: u32, state: u32 });
@@ -431,7 +450,7 @@ mod tests {
         }
 
         fn sources(&self, on: &mut Sources<Self>) {
-            on.events::<Bell>(|event, to| to.send(event.key, event.data));
+            on.events::<Bell>(Start::Earliest, |event, to| to.send(event.key, event.data));
         }
     }
 

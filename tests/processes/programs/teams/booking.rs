@@ -32,7 +32,7 @@ impl Aggregate for BookingRules {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.events::<Billing>(|event, to| {
+        on.events::<Billing>(Start::Earliest, |event, to| {
             if let billing::Event::Charged { seat, .. } = event.data {
                 to.send(seat, Command::Confirm);
             }

@@ -20,7 +20,7 @@ impl Aggregate for Billing {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.events::<Booking>(|event, to| {
+        on.events::<Booking>(Start::Earliest, |event, to| {
             if let booking::Event::Booked { customer } = event.data {
                 to.send(customer, Command::Charge { seat: event.key });
             }

@@ -43,7 +43,7 @@ pub(super) fn of_change(
     sentences.extend(content(cluster, topic).map(deleted));
     if is_of_service(topic) {
         sentences.push(format!(
-            "{name} is the topic of a service. Once events are deleted, no new service can listen to it, and `corduroy \
+            "{name} is the topic of a service. Once events are deleted, new services cannot read them, and `corduroy \
              inspect` cannot show earlier states"
         ));
     }

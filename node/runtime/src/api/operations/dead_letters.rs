@@ -122,7 +122,7 @@ struct DeadLetterDetail<'r> {
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Input {
-    /// `event` if it could not be decoded, otherwise `effect` or `command`.
+    /// `event` or `state` if it could not be decoded, otherwise `effect` or `command`.
     kind: &'static str,
     name: String,
     data: Value,
@@ -164,6 +164,7 @@ impl DeadLetter {
             return Content::of_effect(&effect.name, &input.command);
         }
         match &input.event {
+            Some(state) if is_state(input) => call.services().decoder(topic).state(&state.value),
             Some(event) => call.services().decoder(topic).event(&event.value),
             None => call.services().decoder(&self.service).command(&input.command),
         }
@@ -290,7 +291,9 @@ async fn show(call: Call, Path(id): Path<String>) -> Result<Response, Problem> {
     let letter = DeadLetter::of(&at, found, &mut count_blocked(&answer));
 
     let input = found.input.clone().unwrap_or_default();
-    let kind = if input.event.is_some() {
+    let kind = if is_state(&input) {
+        "state"
+    } else if input.event.is_some() {
         "event"
     } else if input.effect.is_some() {
         "effect"
@@ -300,12 +303,18 @@ async fn show(call: Call, Path(id): Path<String>) -> Result<Response, Problem> {
     let message = letter.decode(&call, &input);
 
     let source = input.source.unwrap_or_default();
-    let record = input.event.map(|record| record.at(source.offset, Timestamp(source.time)));
+    let record =
+        input.event.filter(|_| !source.is_state).map(|record| record.at(source.offset, Timestamp(source.time)));
     let decoder = call.services().decoder(&source.topic);
     let record = record.as_ref().map(|record| RecordJson::new(&decoder, source.partition, record));
 
     let input = Input { kind, name: message.name, data: message.data };
     Ok(Json(DeadLetterDetail { letter, record, input }).into_response())
+}
+
+/// Whether an input is the state of an aggregate of a source, which was not turned into commands.
+fn is_state(input: &pb::Input) -> bool {
+    input.event.is_some() && input.source.as_ref().is_some_and(|source| source.is_state)
 }
 
 /// Retries a dead letter. If that fails, it stays a dead letter, with one more attempt.

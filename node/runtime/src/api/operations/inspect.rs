@@ -90,6 +90,9 @@ pub(crate) fn cause_text(at: &ServicePartition<'_>, cause: &Cause) -> String {
             let by = if command.principal.is_empty() { "" } else { " of " };
             format!("command {id}{by}{}", command.principal)
         }
+        Cause::Source(source) if source.is_state => {
+            format!("a state of {}/{} before {}", source.topic, source.partition, source.offset)
+        }
         Cause::Source(source) => format!("{}/{} at {}", source.topic, source.partition, source.offset),
         Cause::Timer(id) => format!("timer {}", letters::id_of(at, *id)),
         Cause::Effect(id) => format!("effect {}", letters::id_of(at, *id)),

@@ -56,7 +56,7 @@ impl Services {
 
     /// Starts the services of this node on its open log: creates missing topics, and leads partitions until the log stops.
     pub fn start(&self, log: &Log) {
-        self.registry.start(log, Arc::new(self.clone()));
+        self.registry.start(log, Arc::new(self.clone()), &self.page_reader());
     }
 
     /// The default time to wait for an answer to a command.

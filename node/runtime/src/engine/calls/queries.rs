@@ -1,6 +1,9 @@
 //! Reads the state of a service from any node: sends a query to one replica of a partition after another, until one answers.
 use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
-use crate::service::{Contract, IndexKey, Page, Service, decode_answer, key_of_entry, partition_of};
+use crate::{
+    engine::start::{PageRequest, ReadPage, StatePage},
+    service::{Contract, IndexKey, Page, Service, decode_answer, key_of_entry, partition_of},
+};
 use bytes::Bytes;
 use corduroy_log::{
     Consistency, LeaderSearch, LogError, Timestamp,
@@ -10,10 +13,13 @@ use corduroy_proto::{
     PartitionOffset,
     runtime::{self as pb, query_call, service_answer::Outcome, service_call},
 };
-use std::time::Duration;
+use futures::FutureExt as _;
+use std::{sync::Arc, time::Duration};
 
 /// Timeout of one attempt of a query.
 const TRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// States that a new source or projection reads at once, at most.
+const PAGE_STATES: u32 = 1000;
 
 /// The result of a query.
 #[derive(Clone, Debug, PartialEq)]
@@ -102,6 +108,21 @@ impl Services {
             let next = last.filter(|_| answer.more).map(str::to_owned);
             Ok(Page::of(answer.aggregates, next))
         })
+    }
+
+    /// The function with which sources and projections read states.
+    pub(crate) fn page_reader(&self) -> ReadPage {
+        let services = self.clone();
+        Arc::new(move |request: PageRequest| services.clone().read_page(request).boxed())
+    }
+
+    async fn read_page(self, request: PageRequest) -> Result<StatePage, LogError> {
+        let PageRequest { service, partition, position } = request;
+        let after = position.delivered.last_key().unwrap_or_default();
+        let consistency = Consistency::Session(position.offset);
+
+        let found = self.page(&service, partition, Selection::Prefix(""), after, PAGE_STATES, consistency).await?;
+        Ok(StatePage::new(found.value, found.position.offset, found.time))
     }
 
     /// Reads the state of a partition beside its aggregates ([`Service::Partition`]).

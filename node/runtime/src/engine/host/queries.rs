@@ -56,12 +56,14 @@ impl ServiceHost {
             }
             what => {
                 here.offsets(consistency).await?;
-                // Get the cursors before the state: a read up to the end of this answer must include these events.
-                let sources = match what {
-                    Some(query_call::What::Sources(_)) => source_positions(log, here.source_offsets()),
-                    _ => Vec::new(),
-                };
-                read_open(local.as_deref(), |replica| pb::QueryAnswer { sources, ..answer_from_state(replica, what) })
+                read_open(local.as_deref(), |replica| {
+                    // Get the cursors before the state: a read up to the end of this answer must include these events.
+                    let sources = match what {
+                        Some(query_call::What::Sources(_)) => source_positions(log, replica, here.source_offsets()),
+                        _ => Vec::new(),
+                    };
+                    pb::QueryAnswer { sources, ..answer_from_state(replica, what) }
+                })
             }
         }
     }
@@ -97,8 +99,15 @@ fn required_consistency(call: &pb::QueryCall) -> Consistency {
     }
 }
 
-/// Converts cursors of sources to positions with topic names.
-fn source_positions(log: &Log, sources: Vec<(PartitionId, u64)>) -> Vec<pb::Position> {
+/// Converts cursors of sources to positions with topic names. Leaves out a source of which states are still missing, because not
+/// all events below its cursor have taken effect.
+fn source_positions(
+    log: &Log,
+    replica: &Replica<LeaderMessage>,
+    mut sources: Vec<(PartitionId, u64)>,
+) -> Vec<pb::Position> {
+    replica.with_state(|state| sources.retain(|(source, _)| state.sources.delivered(*source).is_all()));
+
     let topics = log.topics();
     let positions = sources.into_iter().filter_map(|(source, offset)| {
         let topic = topics.iter().find(|topic| topic.id == source.topic())?.name.clone();

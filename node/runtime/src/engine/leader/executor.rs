@@ -12,7 +12,8 @@ use crate::{
     engine::replica::{builds::Builds, idempotency::Share},
     service::{
         AnyService, AttemptResult, CodecError, CommandId, DeadLetterKind, Decision, DecisionContext, EncodedInput,
-        EventPosition, Fault, Origin, Place, Refusal, Unreadable, next_occurrence, state::State,
+        EventPosition, Fault, Origin, Place, Refusal, Unreadable, next_occurrence,
+        state::{Delivered, SourceProgress, State},
     },
     telemetry::trace::{self, TraceContext, Traced},
 };
@@ -102,6 +103,7 @@ struct Draft {
     events: Vec<NewRecord>,
     bytes: usize,
     copy: Option<pb::StateCopy>,
+    sources: SourceProgress,
     /// Whether the leader state has been given the log time of this batch.
     is_started: bool,
     /// The id of its first new timer.
@@ -230,7 +232,7 @@ impl Executor {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.draft.steps.is_empty()
+        self.draft.steps.is_empty() && self.draft.sources.is_empty()
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -252,11 +254,12 @@ impl Executor {
             copy: draft.copy,
             next_timer: draft.next_timer,
             next_letter: draft.next_letter,
+            sources: draft.sources.encode(),
         };
 
         // Encode an empty draft as no bytes, because a full disk accepts only such a batch. It is needed even then: idempotency keys
         // expire only when a batch is applied.
-        let is_empty = effects.steps.is_empty() && effects.copy.is_none();
+        let is_empty = effects.steps.is_empty() && effects.copy.is_none() && effects.sources.is_none();
         let effects = if is_empty { Vec::new() } else { effects.encode_to_vec() }.into();
         let batch =
             CommandBatch { time: draft.time, sources, effects, events: draft.events, ..CommandBatch::default() };
@@ -273,6 +276,23 @@ impl Executor {
 
         self.service.apply_copy(&mut self.state, &copy)?;
         Ok(self.draft.copy.insert(copy).until.clone())
+    }
+
+    /// Records [`SourceProgress::first_topic`], unless that was done before.
+    pub(crate) fn record_first_topic(&mut self, name: &str, id: u32) {
+        if self.state.sources.first_topic(name).is_none() {
+            self.state.sources.set_first_topic(name, id);
+            self.draft.sources.set_first_topic(name, id);
+        }
+    }
+
+    /// Records which states of a source are executed. The batch must also get the cursor of that source.
+    pub(crate) fn record_delivered(&mut self, source: PartitionId, delivered: Delivered) {
+        if *self.state.sources.delivered(source) != delivered {
+            self.draft.bytes += delivered.last_key().map_or(0, str::len);
+            self.state.sources.set_delivered(source, delivered.clone());
+            self.draft.sources.set_delivered(source, delivered);
+        }
     }
 
     /// Forgets commands that are applied. From then on the replica knows them.

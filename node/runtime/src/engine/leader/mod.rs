@@ -31,8 +31,11 @@ use self::{
 };
 use crate::{
     config::{ServiceConfig, StateLimits},
-    engine::replica::{CommandStatus, Replica, Waiter, builds::Builds, idempotency::Share, stored_answer},
-    service::{CommandId, EffectFunctions, Place, state::State},
+    engine::{
+        replica::{CommandStatus, Replica, Waiter, builds::Builds, idempotency::Share, stored_answer},
+        start::ReadPage,
+    },
+    service::{CommandId, EffectFunctions, Place, Start, state::State},
 };
 use corduroy_log::{
     CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, Topic, WriteOutcome,
@@ -93,6 +96,8 @@ pub(crate) struct LeaderContext {
     pub effects: Arc<EffectFunctions>,
     /// What [`Job::services`](crate::service::Job::services) returns to the functions of effects.
     pub node: Arc<dyn Any + Send + Sync>,
+    /// Reads the states of sources that begin with them.
+    pub read_page: ReadPage,
 }
 
 /// The log time of a term. It survives a restart of the leader loop in the same term, because log time must follow the
@@ -203,7 +208,7 @@ async fn lead_term(
     let name = partition.name();
     let timers = loops.register(format!("{name} timers"), false);
     let effects = Effects::new(context.clone(), mailbox.clone());
-    let readers = ReaderContext { name, log: log.clone(), mailbox, loops: loops.clone(), backoff: config.backoff };
+    let readers = ReaderContext { name, leaders: context.clone(), mailbox };
     let mut leader = Leader {
         keep: config.keep,
         replica,
@@ -427,16 +432,33 @@ impl Leader<'_> {
 
     /// Starts a reader for each partition of a source that has none.
     fn follow_sources(&mut self, topics: &[Topic], executor: &Executor) {
-        let service = self.replica.service.info();
-        let router = executor.router();
-        let sources = || topics.iter().filter(|topic| service.topics.contains(&topic.name));
-        self.holds_retention = sources().any(|topic| topic.retention != Retention::ALL);
+        let replica = self.replica;
+        self.holds_retention = false;
 
-        for topic in sources() {
-            for number in 0..topic.partitions.len() as u32 {
-                self.sources.follow(&topic.name, PartitionId::new(topic.id, number), &router);
+        for (name, start) in &replica.service.info().starts {
+            let first_topic = replica.with_state(|state| state.sources.first_topic(name));
+            if first_topic.is_none() {
+                self.sources.find_first_topic(name);
+            }
+
+            if let Some(topic) = topics.iter().find(|topic| topic.name == *name) {
+                self.holds_retention |= topic.retention != Retention::ALL;
+                self.sources.follow(topic, *start, first_topic, executor);
             }
         }
+    }
+
+    /// A source that begins at [`Start::Latest`], and whose start is not in the log yet. It would miss a record that is appended now.
+    fn unstarted_source(&self) -> Option<&str> {
+        let is_recorded = |name: &str| {
+            let first_topic = self.replica.with_state(|state| state.sources.first_topic(name));
+            let Some(topic) = self.log.topic(name) else { return first_topic.is_some() };
+            let cursors = self.partition.source_offsets().into_iter().filter(|(source, _)| source.topic() == topic.id);
+            first_topic.is_some_and(|first| first < topic.id) || cursors.count() == topic.partitions.len()
+        };
+
+        let latest = self.replica.service.info().starts.iter().filter(|(_, start)| **start == Start::Latest);
+        latest.map(|(name, _)| name.as_str()).find(|name| !is_recorded(name))
     }
 
     /// Begins to copy the state into the log, if a migration requires that and all replicas can use the copy.
@@ -459,7 +481,10 @@ impl Leader<'_> {
             CopyProgress::Failed(why) => format!("its replicas may differ since a migration: {why}"),
             _ => format!("in term {}", self.writer.term()),
         };
-        self.reporter.report(true, detail);
+        match self.unstarted_source() {
+            Some(source) => self.reporter.report(false, format!("its start in {source} is not recorded yet")),
+            None => self.reporter.report(true, detail),
+        }
 
         let now = self.time.now(self.log);
         let late = executor.state().next_due().map(|due| Duration::from_micros(now.0.saturating_sub(due)));

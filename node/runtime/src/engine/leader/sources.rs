@@ -1,21 +1,27 @@
 //! Reads the *sources* of a service (the partitions of the topics that it listens to) for the leader of one of its partitions, and
 //! tracks the cursor of each: the next offset to read. One task per source decodes the events and *routes* them, which turns them
 //! into commands. The leader gets only the events that have commands for its partition.
+//!
+//! A source without a cursor begins at its [`Start`]. The first batch that names the source records that choice.
 use super::{
-    LeaderMessage,
+    LeaderContext, LeaderMessage,
     executor::{Executor, RoutedEvent, Router, StepResult},
     loop_monitor::{LoopMonitor, LoopReporter},
 };
+use crate::{
+    engine::start::{MergingReader, SourcePosition},
+    service::Start,
+};
 use corduroy_log::{
-    Log, LogError, PartitionId, PlacedBatch, Record, Subscription,
+    CLUSTER_TOPIC, Consistency, LogError, PartitionId, PlacedBatch, Record, Retention, Subscription, Topic,
     batch::BatchError,
     world::{self, Instant, TaskHandle},
 };
 use corduroy_proto::runtime as pb;
 use futures::FutureExt as _;
-use openraft_rt::Select2;
 use std::{
     collections::{BTreeMap, VecDeque},
+    convert::Infallible,
     ops::Range,
     pin::pin,
     sync::Arc,
@@ -35,15 +41,22 @@ const CURSOR_DELAY: Duration = Duration::from_millis(200);
 
 /// A reader that gets no answer pauses before it asks the next replica. That pause doubles at most this many times.
 const BACKOFF_DOUBLINGS: u32 = 8;
+/// A reader that has failed shows its error for this long. Then the leader starts another one.
+const ERROR_PAUSE: Duration = Duration::from_millis(250);
 
 /// A read of a source.
 pub(crate) struct SourceEvents {
-    source: PartitionId,
-    /// The events that are not executed yet. Their effects may need several command batches.
-    events: VecDeque<RoutedEvent>,
-    /// The offset after the last record that was read.
-    end: u64,
+    /// What is not executed yet. It may need several command batches.
+    entries: VecDeque<Entry>,
     _permit: OwnedSemaphorePermit,
+}
+
+/// A part of a read. A command batch may end after any of them.
+enum Entry {
+    /// See [`SourceProgress::first_topic`](crate::service::state::SourceProgress::first_topic).
+    FirstTopic { name: String, id: u32 },
+    /// Executes an event or a state, if there is one, and moves the position of a source.
+    Advance { source: PartitionId, event: Option<RoutedEvent>, to: SourcePosition },
 }
 
 /// What all readers of a partition share.
@@ -51,50 +64,110 @@ pub(crate) struct SourceEvents {
 pub(crate) struct ReaderContext {
     /// Name of the reading partition, such as `order/0`.
     pub(crate) name: String,
-    pub(crate) log: Log,
+    pub(crate) leaders: Arc<LeaderContext>,
     /// Mailbox of the leader, which gets the events.
     pub(crate) mailbox: mpsc::UnboundedSender<LeaderMessage>,
-    pub(crate) loops: LoopMonitor,
-    /// First pause before a reader that gets nothing asks another replica.
-    pub(crate) backoff: Duration,
+}
+
+/// A task that sends reads to the leader, and is started again when it has ended.
+struct ReaderTask {
+    /// Its name among the loops of the node.
+    name: String,
+    running: Option<TaskHandle<()>>,
+    /// Each read holds a permit until it is executed.
+    ahead: Arc<Semaphore>,
+}
+
+impl ReaderTask {
+    fn new(name: String) -> Self {
+        ReaderTask { name, running: None, ahead: Arc::new(Semaphore::new(READ_AHEAD)) }
+    }
+
+    /// Whether no task runs, and all reads are executed. A task that started earlier would repeat the reads that wait.
+    fn may_start(&mut self, loops: &LoopMonitor) -> bool {
+        if let Some(running) = &mut self.running {
+            let Some(ended) = running.now_or_never() else { return false };
+            self.running = None;
+            if let Err(error) = ended {
+                loops.record_panic(self.name.clone(), error.to_string());
+            }
+        }
+        self.ahead.available_permits() == READ_AHEAD
+    }
 }
 
 /// The sources of a partition, during one term of its leader.
 pub(crate) struct Sources {
     context: ReaderContext,
-    /// Next offset of each source, according to the batches written so far.
-    written: BTreeMap<PartitionId, u64>,
-    /// Next offset of each source, according to the executed events.
-    read: BTreeMap<PartitionId, u64>,
-    /// The tasks that read.
-    readers: BTreeMap<PartitionId, TaskHandle<()>>,
-    events: VecDeque<SourceEvents>,
-    /// When `read` first got ahead of `written`.
+    /// Next offset of each source that has begun, according to the executed events.
+    cursors: BTreeMap<PartitionId, u64>,
+    /// The offsets that were read since the last batch.
+    unwritten: BTreeMap<PartitionId, Range<u64>>,
+    /// When the first of these was read.
     unwritten_since: Option<Instant>,
+    readers: BTreeMap<PartitionId, ReaderTask>,
+    /// The tasks of [`Sources::find_first_topic`], by the name of the topic.
+    lookups: BTreeMap<String, ReaderTask>,
+    events: VecDeque<SourceEvents>,
 }
 
 impl Sources {
     /// Continues at these cursors.
     pub(crate) fn new(context: ReaderContext, cursors: BTreeMap<PartitionId, u64>) -> Self {
-        let readers = BTreeMap::new();
-        let events = VecDeque::new();
-        Sources { context, written: cursors.clone(), read: cursors, readers, events, unwritten_since: None }
+        Sources {
+            context,
+            cursors,
+            unwritten: BTreeMap::new(),
+            unwritten_since: None,
+            readers: BTreeMap::new(),
+            lookups: BTreeMap::new(),
+            events: VecDeque::new(),
+        }
     }
 
-    /// Starts to read a source, unless that already happens. Call it regularly, because a reader may have ended.
-    pub(crate) fn follow(&mut self, topic: &str, source: PartitionId, router: &Router) {
-        let ReaderContext { name, loops, .. } = &self.context;
-        let name = format!("{name} reads {topic}/{}", source.partition());
-        match self.readers.get_mut(&source).map(|reader| reader.now_or_never()) {
-            Some(None) => return,
-            Some(Some(Err(error))) => loops.record_panic(name.clone(), error.to_string()),
-            Some(Some(Ok(()))) | None => {}
+    /// Finds out which topic has the name of a new source, and has the leader record that. Call it regularly until it is recorded.
+    pub(crate) fn find_first_topic(&mut self, topic: &str) {
+        let ReaderContext { name, leaders, .. } = &self.context;
+        let new = || ReaderTask::new(format!("{name} looks for {topic}"));
+        let task = self.lookups.entry(topic.to_owned()).or_insert_with(new);
+        if task.may_start(&leaders.loops) {
+            task.running = Some(world::spawn(look_up(self.context.clone(), topic.to_owned(), task.ahead.clone())));
         }
+    }
 
-        let from = self.read.get(&source).copied().unwrap_or_default();
-        let reporter = loops.register(name, true);
-        let reading = read_source(self.context.clone(), topic.into(), source, from, router.clone(), reporter);
-        self.readers.insert(source, world::spawn(reading));
+    /// Starts to read the partitions of a topic, unless that already happens. Call it regularly, because a reader may have ended.
+    /// `first_topic` is from the applied state.
+    pub(crate) fn follow(&mut self, topic: &Topic, start: Start, first_topic: Option<u32>, executor: &Executor) {
+        // All records of a topic that was created later are new.
+        let is_later = first_topic.is_some_and(|first| first < topic.id);
+        let start = if start == Start::Latest && is_later { Start::Earliest } else { start };
+        // The first record of a topic with a retention can go at any moment. Replicas with an earlier build keep it for this source
+        // only once the first topic is recorded.
+        let may_choose = start != Start::Earliest || topic.retention == Retention::ALL || first_topic.is_some();
+
+        let ReaderContext { name, leaders, .. } = &self.context;
+        let router = executor.router();
+        for number in 0..topic.partitions.len() as u32 {
+            let source = PartitionId::new(topic.id, number);
+            let cursor = self.cursors.get(&source).copied();
+            let new = || ReaderTask::new(format!("{name} reads {}/{number}", topic.name));
+            let task = self.readers.entry(source).or_insert_with(new);
+            if !task.may_start(&leaders.loops) || (cursor.is_none() && !may_choose) {
+                continue;
+            }
+
+            let delivered = executor.state().sources.delivered(source).clone();
+            let reader = Reader {
+                context: self.context.clone(),
+                topic: topic.name.as_str().into(),
+                source,
+                start,
+                router: router.clone(),
+                ahead: task.ahead.clone(),
+                reporter: leaders.loops.register(task.name.clone(), true),
+            };
+            task.running = Some(world::spawn(reader.run(cursor.map(|offset| SourcePosition { offset, delivered }))));
+        }
     }
 
     /// Adds events to be executed.
@@ -111,29 +184,29 @@ impl Sources {
     pub(crate) fn fill(&mut self, executor: &mut Executor) -> StepResult {
         while !executor.is_full() {
             let Some(read) = self.events.front_mut() else { break };
-            let source = read.source;
-            let end = read.end;
-            let Some(event) = read.events.pop_front() else {
-                self.events.pop_front();
-                self.advance(source, end);
-                continue;
-            };
-
-            let offset = event.source.offset;
-            // A reader that was started again repeats the events that were waiting.
-            let is_new = self.read.get(&source).is_none_or(|next| offset >= *next);
-            if is_new && executor.execute_routed(event) == StepResult::Poison {
-                return StepResult::Poison;
+            match read.entries.pop_front() {
+                None => drop(self.events.pop_front()),
+                Some(Entry::FirstTopic { name, id }) => executor.record_first_topic(&name, id),
+                Some(Entry::Advance { source, event, to }) => {
+                    if event.is_some_and(|event| executor.execute_routed(event) == StepResult::Poison) {
+                        return StepResult::Poison;
+                    }
+                    executor.record_delivered(source, to.delivered);
+                    self.advance(source, to.offset);
+                }
             }
-            self.advance(source, offset + 1);
         }
         StepResult::Added
     }
 
+    /// Moves a cursor. The first offset of a source is its start.
     fn advance(&mut self, source: PartitionId, to: u64) {
-        let read = self.read.entry(source).or_default();
-        if to > *read {
-            *read = to;
+        let before = self.cursors.insert(source, to);
+        assert!(before <= Some(to), "the cursor of {source} goes back from {before:?} to {to}");
+
+        if before != Some(to) {
+            let from = before.unwrap_or(to);
+            self.unwritten.entry(source).or_insert(from..to).end = to;
             self.unwritten_since.get_or_insert_with(Instant::now);
         }
     }
@@ -145,17 +218,23 @@ impl Sources {
 
     /// Returns the offsets that were read since the last batch, for the next batch.
     pub(crate) fn take_ranges(&mut self) -> BTreeMap<PartitionId, Range<u64>> {
-        let mut ranges = BTreeMap::new();
-        for (source, read) in &self.read {
-            let written = self.written.entry(*source).or_default();
-            if read > written {
-                ranges.insert(*source, *written..*read);
-                *written = *read;
-            }
-        }
         self.unwritten_since = None;
-        ranges
+        std::mem::take(&mut self.unwritten)
     }
+}
+
+/// Tells the leader which topic has a name now.
+async fn look_up(context: ReaderContext, name: String, ahead: Arc<Semaphore>) {
+    // This read updates the cluster map. With an old one, an existing topic would count as a later one, and all of its history as new.
+    let log = &context.leaders.log;
+    if log.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await.is_err() {
+        return;
+    }
+
+    let id = log.topic(&name).map_or(0, |topic| topic.id);
+    let Ok(_permit) = ahead.acquire_owned().await else { return };
+    let entries = [Entry::FirstTopic { name, id }].into();
+    context.mailbox.send(LeaderMessage::Events(SourceEvents { entries, _permit })).ok();
 }
 
 /// The records of a source on their way to the leader. No I/O.
@@ -204,8 +283,13 @@ impl Collector {
         while read.bytes < MAX_COLLECTED_BYTES {
             if let Some(record) = records.pop_front() {
                 let offset = record.offset;
-                let source =
-                    pb::SourceCause { topic: topic.to_string(), partition: *partition, offset, time: record.time.0 };
+                let source = pb::SourceCause {
+                    topic: topic.to_string(),
+                    partition: *partition,
+                    offset,
+                    time: record.time.0,
+                    is_state: false,
+                };
                 let event = router(source, record);
                 *next = offset + 1;
                 if event.bytes > 0 {
@@ -245,55 +329,160 @@ async fn collect(
     }
 }
 
-/// Reads a source ahead of the leader, until its mailbox is closed or the subscription fails. Collects events that can
-/// wait, so that they are executed together.
-async fn read_source(
+/// Why a reader ends.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    /// Another reader may succeed.
+    #[error(transparent)]
+    Log(LogError),
+    /// A retention deletes only what all listening services have read, so the service did not have this source at that time. It has
+    /// a cursor from before, and must not skip events.
+    #[error("it needs all events after its cursor: {0}")]
+    Trimmed(LogError),
+    #[error("this build {0}")]
+    Undecodable(#[from] UndecodableBatch),
+    #[error("it has got only some of the states: declare the source with `states_and_events` until it has all")]
+    StatesLeft,
+}
+
+impl From<LogError> for ReadError {
+    fn from(error: LogError) -> Self {
+        if matches!(error, LogError::Trimmed { .. }) { ReadError::Trimmed(error) } else { ReadError::Log(error) }
+    }
+}
+
+/// Reads one partition of a source ahead of the leader.
+struct Reader {
     context: ReaderContext,
     topic: Arc<str>,
     source: PartitionId,
-    from: u64,
+    start: Start,
     router: Router,
+    ahead: Arc<Semaphore>,
     reporter: LoopReporter,
-) {
-    let ReaderContext { name, log, mailbox, backoff, .. } = context;
-    let ahead = Arc::new(Semaphore::new(READ_AHEAD));
-    let Ok(subscription) = log.subscribe(&topic, source.partition(), from) else { return };
-    let mut subscription = subscription.with_retry_pauses(backoff, backoff * 2_u32.pow(BACKOFF_DOUBLINGS));
-    let mut collector = Collector::new(topic.clone(), source.partition(), router, from);
+}
 
-    // Ends with a reason if this source can never be read any further.
-    let reading = async {
+impl Reader {
+    /// Reads until the mailbox of the leader is closed, or until an error after which another reader may succeed. `from` is `None` if
+    /// the source has no cursor.
+    async fn run(self, from: Option<SourcePosition>) {
+        let reading = async {
+            let Err(error) = self.read(from).await;
+            if matches!(error, ReadError::Log(_)) {
+                self.reporter.report(true, format!("retries after an error: {error}"));
+                return world::sleep(ERROR_PAUSE).await;
+            }
+
+            let why = format!("{} cannot listen to {}, because {error}", self.context.name, self.topic);
+            tracing::error!("{why}");
+            self.reporter.report(false, why);
+            std::future::pending::<()>().await;
+        };
+        world::select2(pin!(self.context.mailbox.closed()), pin!(reading)).await;
+    }
+
+    async fn read(&self, from: Option<SourcePosition>) -> Result<Infallible, ReadError> {
+        // Subscribe first: that ties this reader to the topic that has the name now.
+        let LeaderContext { log, config, .. } = &*self.context.leaders;
+        let subscription = log.subscribe(&self.topic, self.source.partition(), 0)?;
+        let mut subscription =
+            subscription.with_retry_pauses(config.backoff, config.backoff * 2_u32.pow(BACKOFF_DOUBLINGS));
+
+        let position = match from {
+            Some(position) => position,
+            None => self.choose_start().await?,
+        };
+        let offset = if position.delivered.is_all() { position.offset } else { self.read_states(position).await? };
+
+        subscription.skip_to(offset);
+        self.read_events(subscription).await
+    }
+
+    async fn choose_start(&self) -> Result<SourcePosition, ReadError> {
+        let log = &self.context.leaders.log;
+        // Nothing is recorded yet, so the next reader can choose again, also after a trim.
+        let chosen = SourcePosition::choose(log, &self.topic, self.source.partition(), self.start).await;
+        let position = chosen.map_err(ReadError::Log)?;
+
+        let permit = self.permit().await;
+        self.send(VecDeque::new(), position.clone(), permit);
+        Ok(position)
+    }
+
+    /// Reads until all states are delivered. Returns the next offset.
+    async fn read_states(&self, from: SourcePosition) -> Result<u64, ReadError> {
+        if self.start != Start::States {
+            return Err(ReadError::StatesLeft);
+        }
+        let LeaderContext { log, read_page, .. } = &*self.context.leaders;
+        let mut reader = MergingReader::open(log, read_page.clone(), &self.topic, self.source.partition(), from)?;
+
+        while !reader.position().delivered.is_all() {
+            self.reporter.report(true, format!("reads the states, at offset {}", reader.position().offset));
+            let permit = self.permit().await;
+            reader.fetch().await?;
+
+            let entries = self.route_deliveries(&mut reader);
+            self.send(entries, reader.position().clone(), permit);
+        }
+        Ok(reader.position().offset)
+    }
+
+    /// Routes what a reader has fetched, until nothing is left or the read is full.
+    fn route_deliveries(&self, reader: &mut MergingReader) -> VecDeque<Entry> {
+        let mut entries = VecDeque::new();
+        let mut bytes = 0;
+        while bytes < MAX_COLLECTED_BYTES {
+            let Some(delivery) = reader.next_delivery() else { break };
+            let cause = delivery.cause(&self.topic, self.source.partition());
+            let event = (self.router)(cause, delivery.record);
+            if event.bytes > 0 {
+                bytes += event.bytes;
+                let to = reader.position().clone();
+                entries.push_back(Entry::Advance { source: self.source, event: Some(event), to });
+            }
+        }
+        entries
+    }
+
+    /// Collects events that can wait, so that they are executed together.
+    async fn read_events(&self, mut subscription: Subscription) -> Result<Infallible, ReadError> {
+        let source = self.source;
+        let from = subscription.next_offset();
+        let mut collector = Collector::new(self.topic.clone(), source.partition(), self.router.clone(), from);
+
         loop {
-            let at = collector.next;
-            reporter.report(true, format!("at offset {at}"));
-            let _permit = ahead.clone().acquire_owned().await.ok()?;
+            self.reporter.report(true, format!("at offset {}", collector.next));
+            let permit = self.permit().await;
             if collector.is_empty() {
-                match subscription.next_batches().await {
-                    // Retention deletes only records that all listening services have read, so this service began to listen after
-                    // the deletion. It must not skip events.
-                    Err(error @ LogError::Trimmed { .. }) => {
-                        return Some(format!("it needs all events from offset {at} on: {error}"));
-                    }
-                    batches => collector.batches.extend(batches.ok()?),
-                }
+                let batches = subscription.next_batches().await?;
+                collector.batches.extend(batches);
             }
 
             let mut read = Collected::default();
             let collected = world::timeout(COLLECT_TIME, collect(&mut collector, &mut subscription, &mut read)).await;
             let end = if collector.is_empty() { subscription.next_offset() } else { collector.next };
-            mailbox.send(LeaderMessage::Events(SourceEvents { source, events: read.events, end, _permit })).ok()?;
+            let entries = read.events.into_iter().map(|event| {
+                let to = SourcePosition::at(event.source.offset + 1);
+                Entry::Advance { source, event: Some(event), to }
+            });
+            self.send(entries.collect(), SourcePosition::at(end), permit);
+
             if let Ok(Err(why)) = collected {
-                return Some(format!("this build {why}"));
+                return Err(why.into());
             }
         }
-    };
+    }
 
-    let ended = world::select2(pin!(mailbox.closed()), pin!(reading)).await;
-    if let Select2::Second(Some(why)) = ended {
-        let why = format!("{name} cannot listen to {topic}, because {why}");
-        tracing::error!("{why}");
-        reporter.report(false, why);
-        mailbox.closed().await;
+    /// Waits until another read may be in progress.
+    async fn permit(&self) -> OwnedSemaphorePermit {
+        self.ahead.clone().acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// Sends a read that ends at a position. If the mailbox is closed, [`Reader::run`] is about to end.
+    fn send(&self, mut entries: VecDeque<Entry>, end: SourcePosition, _permit: OwnedSemaphorePermit) {
+        entries.push_back(Entry::Advance { source: self.source, event: None, to: end });
+        self.context.mailbox.send(LeaderMessage::Events(SourceEvents { entries, _permit })).ok();
     }
 }
 

@@ -283,6 +283,7 @@ impl<M> Inner<M> {
         self.state.set_time(entry.batch.time());
         self.commands.begin_batch(entry.id.term, entry.batch.time());
         self.state.set_end(entry.base);
+        self.state.sources.apply(effects.sources.as_ref());
 
         let records = entry.batch.decode(entry.base).map_err(|error| unknown(error.to_string()))?;
         let mut records = &records[..];
@@ -504,7 +505,10 @@ impl<M: Send + 'static> Machine for ReplicaMachine<M> {
     }
 
     fn listens_to(&self, topic: &str) -> bool {
-        self.replica.service.info().topics.iter().any(|source| source == topic)
+        // During an update, the source may be one that only the other build declares.
+        let inner = self.replica.lock();
+        let is_of_other_build = inner.builds.all.builds.len() > 1 && inner.state.sources.first_topic(topic).is_some();
+        is_of_other_build || self.replica.service.info().topics.iter().any(|source| source == topic)
     }
 
     fn indexed_state(&self) -> Option<Arc<dyn IndexedState>> {

@@ -74,7 +74,7 @@ impl Step {
     /// The event that has caused this step.
     pub(super) fn source(&self) -> Option<&pb::SourceCause> {
         match &self.content.cause {
-            Some(Cause::Source(source)) => Some(source),
+            Some(Cause::Source(source)) if !source.is_state => Some(source),
             _ => self.content.follows_from.as_ref(),
         }
     }
@@ -245,7 +245,7 @@ impl<'a> Steps<'a> {
             let mut found = Vec::new();
             let mut first_read = None;
             let mut visit = |batch: StepBatch| {
-                let is_effect = |later: &Step| matches!(&later.content.cause, Some(Cause::Source(event)) if is_source(&event.topic, event.partition) && offsets.contains(&event.offset));
+                let is_effect = |later: &Step| matches!(&later.content.cause, Some(Cause::Source(event)) if !event.is_state && is_source(&event.topic, event.partition) && offsets.contains(&event.offset));
                 found.extend(batch.steps.into_iter().filter(is_effect));
 
                 let Some((_, range)) = batch.sources.into_iter().find(|(id, _)| *id == source) else { return true };

@@ -2,7 +2,7 @@
 use super::{Question, Step, find};
 use crate::{
     engine::calls::{CommandOptions, id_of_key},
-    service::{Aggregate, Consistency, Decide, Effect, Job, Refusal, Sources, contract, partition_of},
+    service::{Aggregate, Consistency, Decide, Effect, Job, Refusal, Sources, Start, contract, partition_of},
     testing::{ServiceSim, SimServices},
 };
 use corduroy_proto::runtime::step::Cause;
@@ -75,7 +75,7 @@ impl Aggregate for Archive {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.events::<Desk>(|event, to| {
+        on.events::<Desk>(Start::Earliest, |event, to| {
             if matches!(event.data, Command::Answer) {
                 to.send(format!("file-{}", event.key), event.key);
             }

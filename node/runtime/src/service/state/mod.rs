@@ -17,9 +17,12 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 pub(crate) mod aggregates;
 mod memory_limit;
 mod migration;
+mod source_progress;
 mod typed;
 
 pub(crate) use memory_limit::{MemoryLimit, ScratchTable};
+
+pub(crate) use self::source_progress::{Delivered, SourceProgress};
 
 /// A queue of effects of one type.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,6 +107,8 @@ pub(crate) struct State {
     /// See [`Service::PARKS`](super::Service::PARKS).
     parks: bool,
     hash: u64,
+    /// Like the cursors, this is not part of the hash: no rule of the service computes it.
+    pub(crate) sources: SourceProgress,
     /// The highest event format that was used. 0 means 1.
     pub(crate) event_format: u32,
     lineage: pb::Lineage,
@@ -133,6 +138,7 @@ impl State {
             parked: OrdMap::new(),
             parks,
             hash: 0,
+            sources: SourceProgress::default(),
             event_format: 0,
             lineage: pb::Lineage::Exact,
             copied: 0,
@@ -465,6 +471,7 @@ impl State {
             writer: None,
             lineage: self.lineage.into(),
             copied: self.copied,
+            sources: self.sources.encode(),
         }
     }
 
@@ -508,6 +515,7 @@ impl State {
         }
         state.next_timer = encoded.next_timer;
         state.next_letter = encoded.next_letter;
+        state.sources.apply(encoded.sources.as_ref());
 
         Ok(state)
     }

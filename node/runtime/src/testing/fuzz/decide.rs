@@ -5,7 +5,7 @@ use crate::{
         leader::executor::{Executor, StepResult},
         replica::{Replica, ReplicaMachine},
     },
-    service::{At, CommandId, Decide, Head, Input, Place, Refusal, Service, Sources, contract, erase, protobuf},
+    service::{At, CommandId, Decide, Head, Input, Place, Refusal, Service, Sources, Start, contract, erase, protobuf},
 };
 use arbitrary::Unstructured;
 use corduroy_log::{
@@ -108,7 +108,7 @@ impl Service for FuzzService {
 
     /// Each event becomes two commands.
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<FuzzCommand>("peer", |event, to| {
+        on.topic::<FuzzCommand>("peer", Start::Earliest, |event, to| {
             let command: FuzzCommand = event.data;
             assert_ne!(command.amount, POISON, "route fails");
             to.send(event.key, command.clone());
@@ -249,7 +249,7 @@ impl Harness<'_, '_> {
                 let key = Some(self.key().into());
                 let value = self.encoded().into();
                 let record = NewRecord { key, value, ..NewRecord::default() }.at(offset, Timestamp(time));
-                let source = pb::SourceCause { topic: "peer".into(), partition: 0, offset, time };
+                let source = pb::SourceCause { topic: "peer".into(), partition: 0, offset, time, is_state: false };
                 self.leader.execute_event(&source, &record)
             }
             _ => {

@@ -6,7 +6,9 @@ mod restores;
 use super::{ServiceSim, SimServices};
 use crate::{
     engine::calls::{CommandError, Services},
-    service::{At, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, Sources, contract, protobuf},
+    service::{
+        At, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, Sources, Start, contract, protobuf,
+    },
 };
 use corduroy_log::{Log, NewRecord, NewTopic, NodeId, testing::rounds};
 use futures::future::join_all;
@@ -187,7 +189,7 @@ impl Service for Amplifier {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<Work>("work", |event, to| {
+        on.topic::<Work>("work", Start::Earliest, |event, to| {
             let work: Work = event.data;
             (0..work.commands).for_each(|_| to.send("key", work.clone()));
         });

@@ -164,7 +164,11 @@ impl History {
 
     /// Describes the event or record that has caused a step.
     fn describe_source(&self, source: &pb::SourceCause) -> String {
-        let pb::SourceCause { topic, partition, offset, .. } = source;
+        let pb::SourceCause { topic, partition, offset, is_state, .. } = source;
+        if *is_state {
+            return format!("on a state of {topic}");
+        }
+
         let own = self.decisions.iter().rev().filter(|other| other.service == topic && other.partition == *partition);
         match own.flat_map(|other| &other.events).find(|record| record.offset == *offset) {
             Some(record) => {

@@ -6,7 +6,7 @@ use crate::{
     engine::calls::CommandOptions,
     service::{
         Aggregate, Consistency, Decide, Effect, EffectError, EffectResult, IndexKey, IndexQuery, Job, Refusal, Sources,
-        contract,
+        Start, contract,
     },
     testing::{Rules, ServiceSim, SimServices, driver::Simulator as _, sim::lock},
 };
@@ -120,7 +120,7 @@ impl Aggregate for Post {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<Mail>("outbox", |record, to| {
+        on.topic::<Mail>("outbox", Start::Earliest, |record, to| {
             to.send(record.header("to").unwrap_or(&record.key), Command::Mail(record.data.clone()))
         });
         on.schedule("0 * * * * Europe/Berlin", "clock", Command::Tick);

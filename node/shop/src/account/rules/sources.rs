@@ -4,7 +4,7 @@
 //! to all partitions. The requests of an order to other services and its internal events are left out: customers see only the results.
 use super::{Account, SEED};
 use crate::order::rules::subjects;
-use corduroy::service::{EventPosition, Recipients, Sources, Unreadable};
+use corduroy::service::{EventPosition, Recipients, Sources, Start, Unreadable};
 use corduroy_shop_proto::{
     account::{self as pb, command::Command, seed::What},
     order::{self, Kind, Status},
@@ -12,12 +12,18 @@ use corduroy_shop_proto::{
 };
 
 pub(crate) fn sources(on: &mut Sources<Account>) {
-    on.oneof::<order::OrderContract, _>(|event| event.event, |event, source, to| route(from_order(event)?, source, to));
+    on.oneof::<order::OrderContract, _>(
+        Start::Earliest,
+        |event| event.event,
+        |event, source, to| route(from_order(event)?, source, to),
+    );
     on.oneof::<payment::PaymentContract, _>(
+        Start::Earliest,
         |event| event.event,
         |event, source, to| route(from_payment(event), source, to),
     );
     on.oneof::<voucher::VoucherContract, _>(
+        Start::Earliest,
         |event| event.event,
         |event, source, to| route(from_voucher(event), source, to),
     );

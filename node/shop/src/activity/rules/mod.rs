@@ -20,7 +20,7 @@ mod tests;
 use crate::settings::Settings;
 pub use activity_types::{ActivityType, TYPES, with_code, with_number};
 use corduroy::service::{
-    Aggregate, Contract as _, Decide, EventPosition, Recipients, Refusal, Sources, Unreadable, contract,
+    Aggregate, Contract as _, Decide, EventPosition, Recipients, Refusal, Sources, Start, Unreadable, contract,
 };
 use corduroy_shop_proto::{
     activity::{self as pb, command::Command, event::Event},
@@ -82,7 +82,7 @@ impl Aggregate for Activity {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.oneof::<order::OrderContract, _>(|event| event.event, route);
+        on.oneof::<order::OrderContract, _>(Start::Earliest, |event| event.event, route);
     }
 }
 

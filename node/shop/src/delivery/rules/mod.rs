@@ -24,7 +24,8 @@ mod tests;
 
 use crate::settings::Settings;
 use corduroy::service::{
-    At, Contract as _, Decide, Head, IndexKey, Input, Recipients, Refusal, Service, Sources, Unreadable, contract,
+    At, Contract as _, Decide, Head, IndexKey, Input, Recipients, Refusal, Service, Sources, Start, Unreadable,
+    contract,
 };
 use corduroy_shop_proto::{
     delivery::{self as pb, Status, command::Command, event::Event},
@@ -99,7 +100,7 @@ impl Service for Delivery {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.oneof::<order::OrderContract, _>(|event| event.event, |event, _, to| route(event, to));
+        on.oneof::<order::OrderContract, _>(Start::Earliest, |event| event.event, |event, _, to| route(event, to));
     }
 }
 

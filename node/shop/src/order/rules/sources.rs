@@ -3,7 +3,7 @@
 //! A hold is a reservation for one checkout attempt, at a participant: payment, stock or delivery. The incarnation in its id tells apart
 //! orders that had the same id.
 use super::{Order, work};
-use corduroy::service::{EventPosition, Recipients, Sources, Unreadable};
+use corduroy::service::{EventPosition, Recipients, Sources, Start, Unreadable};
 use corduroy_shop_proto::{delivery, order as pb, payment, stock, voucher};
 use pb::{HoldStatus, Participant, command::Command};
 
@@ -43,15 +43,22 @@ impl From<delivery::HoldId> for HoldId {
 
 pub(crate) fn sources(on: &mut Sources<Order>) {
     on.oneof::<payment::PaymentContract, _>(
+        Start::Earliest,
         |event| event.event,
         |event, source, to| route(from_payment(event), source, to),
     );
-    on.oneof::<stock::StockContract, _>(|event| event.event, |event, source, to| route(from_stock(event), source, to));
+    on.oneof::<stock::StockContract, _>(
+        Start::Earliest,
+        |event| event.event,
+        |event, source, to| route(from_stock(event), source, to),
+    );
     on.oneof::<delivery::DeliveryContract, _>(
+        Start::Earliest,
         |event| event.event,
         |event, source, to| route(from_delivery(event), source, to),
     );
     on.oneof::<voucher::VoucherContract, _>(
+        Start::Earliest,
         |event| event.event,
         |event, _, to| {
             from_voucher(event, to);

@@ -16,7 +16,7 @@ mod evolve;
 mod tests;
 
 use corduroy::service::{
-    At, Contract as _, Decide, Head, Input, Recipients, Refusal, Service, Sources, Unreadable, contract,
+    At, Contract as _, Decide, Head, Input, Recipients, Refusal, Service, Sources, Start, Unreadable, contract,
 };
 use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
@@ -108,7 +108,7 @@ impl Service for Payment {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.oneof::<order::OrderContract, _>(|event| event.event, |event, _, to| route(event, to));
+        on.oneof::<order::OrderContract, _>(Start::Earliest, |event| event.event, |event, _, to| route(event, to));
     }
 }
 

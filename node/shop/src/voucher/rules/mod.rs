@@ -32,7 +32,7 @@ pub use self::{
 
 use crate::settings::Settings;
 use corduroy::service::{
-    At, Contract as _, DeadLetterKind, Decide, Head, IndexKey, Input, Refusal, Service, Sources, contract,
+    At, Contract as _, DeadLetterKind, Decide, Head, IndexKey, Input, Refusal, Service, Sources, Start, contract,
 };
 use corduroy_shop_proto::{
     order::{self, event::Event as OrderEvent},
@@ -129,6 +129,7 @@ impl Service for Voucher {
     fn sources(&self, on: &mut Sources<Self>) {
         let strategies: Vec<_> = self.settings.voucher_strategies.iter().map(|strategy| strategy.name).collect();
         on.oneof::<order::OrderContract, _>(
+            Start::Earliest,
             |event| event.event,
             move |event, _, to| {
                 let OrderEvent::Delivered(delivered) = event else {

@@ -142,11 +142,11 @@ impl Executor {
     }
 
     /// The error for an event that is too old. Retries never expire: a redrive is wanted in any case, and a postponed
-    /// input was young enough at its first attempt.
+    /// input was young enough at its first attempt. A state is current, however old its last event is.
     pub(crate) fn expiry_error(&self, cause: &Cause, input: &pb::Input) -> Option<String> {
         let max_age =
             self.max_age.filter(|_| matches!(cause, Cause::Source(_) | Cause::Parked(_)) && input.tries == 0)?;
-        let source = input.source.as_ref()?;
+        let source = input.source.as_ref().filter(|source| !source.is_state)?;
         let age = Duration::from_micros(self.draft.time.0.saturating_sub(source.time));
         (age > max_age).then(|| format!("the event expired: it was {age:?} old, and the maximum age is {max_age:?}"))
     }

@@ -34,7 +34,13 @@ pub(crate) struct UnroutedEvent {
 }
 
 impl RoutedEvent {
-    fn unrouted(source: pb::SourceCause, record: NewRecord, why: String) -> Self {
+    /// `quarter` is a quarter of the maximum size of a log entry.
+    fn unrouted(source: pb::SourceCause, mut record: NewRecord, why: String, quarter: u64) -> Self {
+        // Unlike an event, a state can be larger than a log entry. Its dead letter then has only the key.
+        if source.is_state && record.encoded_len() as u64 > quarter {
+            record = NewRecord { key: record.key.take(), ..NewRecord::null() };
+        }
+
         let key = text_key(&record).to_owned();
         let event = pb::Input { key, source: Some(source.clone()), event: Some(record), ..pb::Input::default() };
         let bytes = size_of_input(&event);
@@ -58,7 +64,7 @@ impl Executor {
             let record = NewRecord::from(record);
             match route(&*service, &place, quarter, &source, &record) {
                 Ok(Commands { inputs, bytes, can_wait }) => RoutedEvent { source, inputs: Ok(inputs), bytes, can_wait },
-                Err(Unreadable(why)) => RoutedEvent::unrouted(source, record, why),
+                Err(Unreadable(why)) => RoutedEvent::unrouted(source, record, why, quarter),
             }
         })
     }

@@ -1,7 +1,7 @@
 //! Dead letters, poison inputs, and their retries.
 use super::*;
 use crate::service::{
-    At, Decide, Head, Input, NewDeadLetter, Refusal, Service, Sources, checked, contract, erase, partition_of,
+    At, Decide, Head, Input, NewDeadLetter, Refusal, Service, Sources, Start, checked, contract, erase, partition_of,
 };
 use corduroy_log::Record;
 
@@ -25,7 +25,7 @@ impl Service for Sums {
 
     /// An event is routed to three commands, of which the second has its number.
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<u64>("peer", |event, to| {
+        on.topic::<u64>("peer", Start::Earliest, |event, to| {
             let number: u64 = event.data;
             to.send("first", 1);
             to.send(format!("second-{}", event.offset), number);
@@ -53,7 +53,8 @@ fn poison_inputs_become_dead_letters_and_others_take_effect() {
     loop {
         executor.set_time(Timestamp(1));
         let is_executed = events.iter().all(|event| {
-            let source = pb::SourceCause { topic: "peer".into(), partition: 0, offset: event.offset, time: 1 };
+            let source =
+                pb::SourceCause { topic: "peer".into(), partition: 0, offset: event.offset, time: 1, is_state: false };
             executor.execute_event(&source, event) == StepResult::Added
         });
         if is_executed {
@@ -77,7 +78,7 @@ const HOUR: u64 = 3_600_000_000;
 /// Executes an event with this log time at `now`, as a batch of its own.
 fn execute_at(executor: &mut Executor, now: u64, time: u64, event: &Record) {
     executor.set_time(Timestamp(now));
-    let source = pb::SourceCause { topic: "peer".into(), partition: 0, offset: event.offset, time };
+    let source = pb::SourceCause { topic: "peer".into(), partition: 0, offset: event.offset, time, is_state: false };
     assert_eq!(executor.execute_event(&source, event), StepResult::Added);
     executor.seal(BTreeMap::new());
 }
@@ -142,7 +143,7 @@ impl Service for Unordered {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<u64>("peer", |event, to| {
+        on.topic::<u64>("peer", Start::Earliest, |event, to| {
             to.send("sum", event.data);
         });
     }
@@ -153,7 +154,8 @@ fn dead_letter_blocks_no_inputs_of_an_unordered_service() {
     let mut executor = executor_of(Unordered);
     executor.set_time(Timestamp(1));
     for event in [record(0, 2), record(1, 13), record(2, 5), record(3, 13), record(4, 1)] {
-        let source = pb::SourceCause { topic: "peer".into(), partition: 0, offset: event.offset, time: 1 };
+        let source =
+            pb::SourceCause { topic: "peer".into(), partition: 0, offset: event.offset, time: 1, is_state: false };
         assert_eq!(executor.execute_event(&source, &event), StepResult::Added);
     }
     let state = executor.state();
@@ -178,7 +180,7 @@ impl Service for Postponing {
     fn evolve(_: &mut Option<u64>, _: &str, _: &u64, _: At) {}
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<u64>("peer", |event, to| {
+        on.topic::<u64>("peer", Start::Earliest, |event, to| {
             to.send("key", event.data);
         });
     }
@@ -202,7 +204,8 @@ fn postponed_redrive_is_answered_and_stays_a_dead_letter() {
     let mut executor = executor_of(Postponing).max_age(Some(Duration::from_micros(HOUR)));
     executor.set_time(Timestamp(10 * HOUR));
     for (event, time) in [(record(0, 2), 1), (record(1, 3), 10 * HOUR)] {
-        let source = pb::SourceCause { topic: "peer".into(), partition: 0, offset: event.offset, time };
+        let source =
+            pb::SourceCause { topic: "peer".into(), partition: 0, offset: event.offset, time, is_state: false };
         assert_eq!(executor.execute_event(&source, &event), StepResult::Added);
     }
     assert_eq!((executor.state().letters().count(), executor.state().parked().count()), (1, 1), "one event is too old");
@@ -328,7 +331,7 @@ impl Service for Picky {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<u64>("peer", |event, to| {
+        on.topic::<u64>("peer", Start::Earliest, |event, to| {
             to.send("key", event.data);
         });
     }
@@ -454,7 +457,7 @@ impl Service for Forwarding {
 
     fn sources(&self, on: &mut Sources<Self>) {
         let partition = self.0;
-        on.topic::<crate::service::Raw>("peer", move |_, to| match partition {
+        on.topic::<crate::service::Raw>("peer", Start::Earliest, move |_, to| match partition {
             Some(partition) => to.to_partition(partition, "routed", 7),
             None => to.invalid("a later format"),
         });

@@ -4,7 +4,7 @@ use crate::{
     Registry,
     config::{ServiceConfig, StateLimits},
     engine::calls::{CommandOptions, Services},
-    service::{Aggregate, Decide, Refusal, Sources, contract},
+    service::{Aggregate, Decide, Refusal, Sources, Start, contract},
     testing::sim::lock,
 };
 use corduroy_log::{
@@ -51,7 +51,7 @@ impl Aggregate for Listener {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.events::<Counter>(|event, to| to.send("sum", event.data));
+        on.events::<Counter>(Start::Earliest, |event, to| to.send("sum", event.data));
     }
 }
 
