@@ -109,8 +109,8 @@ pub use self::{
     limits::Limits,
     log::{Leadership, Log, Member, MemberState, Readiness, Subscription, TopicSize},
     partition::{
-        AppendOptions, CURSOR_NAME_BYTES, Expect, LimitUsage, Partition, PartitionInfo, PlacedBatch, ReadResult,
-        RetentionDelay, Role, check_cursor_name,
+        AppendOptions, CURSOR_NAME_BYTES, Expect, LimitUsage, Partition, PartitionInfo, PlacedBatch, ProjectionCursor,
+        ReadResult, RetentionDelay, Role, check_cursor_name,
     },
     producer::{ProducerId, ProducerStamp},
     timing::{DiskTimeouts, Timing},

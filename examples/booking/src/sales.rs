@@ -17,6 +17,7 @@ pub async fn open(dir: DataDir) -> Result<Sales, ProjectionError> {
 impl Projection for Sales {
     const NAME: &str = "sales";
     const RUNS_ON: RunsOn = RunsOn::AllNodes;
+    const START: Start = Start::Earliest;
     type Source = Seats;
 
     async fn position(&mut self) -> Result<String, ProjectionError> {

@@ -24,6 +24,7 @@ async fn open(database: String) -> Result<Report, ProjectionError> {
 impl Projection for Report {
     const NAME: &str = "report";
     const RUNS_ON: RunsOn = RunsOn::OneNode;
+    const START: Start = Start::Earliest;
     type Source = Seats;
 
     async fn position(&mut self) -> Result<String, ProjectionError> {

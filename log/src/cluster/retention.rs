@@ -5,30 +5,32 @@
 //! an operator resumes it.
 //!
 //! - Leaders trim their partitions as far as the retention of the topic allows, but never beyond what a *listener*, a service that
-//!   consumes the topic, has read (R39). A replica that is short of disk space trims without waiting for its leader. Nothing is
-//!   trimmed while the cluster is held.
+//!   consumes the topic, has read (R39), nor beyond the cursor of a projection. A replica that is short of disk space trims without
+//!   waiting for its leader. Nothing is trimmed while the cluster is held.
 //! - Every replica purges the entries that nobody can read, and compacts a log that consists mostly of entries without records.
 //!   `partition::retention` has these steps.
 //! - Replicas of deleted topics, and replicas that have moved away, lose their logs and checkpoints.
 //!
 //! **Invariant**: nothing is deleted because of an old map. After a restart the map may not show yet that a retention was removed,
 //! or that a replica was moved back to this node.
-use super::{CLUSTER_TOPIC, Controller, TopicPlan};
+use super::{CLUSTER_TOPIC, Controller, Map, TopicPlan};
 use crate::{
     error::LogError,
     id::{NodeId, Offset, PartitionId},
-    partition::{Partition, PartitionInfo, PurgeRules, RetentionDelay},
+    partition::{Partition, PartitionInfo, ProjectionCursor, PurgeRules, RetentionDelay},
     wal::Space,
     world,
 };
 use corduroy_proto::{
-    Retention,
-    v1::{self as pb, peer_request, peer_response},
+    Consistency, Retention,
+    v1::{self as pb, cursor_answer, cursor_call, peer_request, peer_response},
 };
 use futures::future::{join_all, try_join_all};
+use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    ops::Range,
     sync::Arc,
     time::Duration,
 };
@@ -180,6 +182,12 @@ impl RetentionTask {
             return Ok(());
         }
 
+        // A follower with a full disk may never get the newer commits of projections, so it asks its leader.
+        let at_leader = self.ask_projection_offsets(id, leader.filter(|_| !leads)).await;
+        let offsets = at_leader.unwrap_or_else(|| partition.projection_offsets());
+        let projection = slowest_projection(&offsets, start..expired, &self.controller.map.get());
+        let expired = projection.as_ref().map_or(expired, |projection| projection.offset);
+
         let slowest = self.controller.slowest_listener(pb::SourceOffsetRequest { source: id.0, topic, start }).await;
         let slowest = slowest.map_err(RetentionDelay::Listener)?.filter(|(read, _)| *read < expired);
         let offset = slowest.as_ref().map_or(expired, |(read, _)| *read);
@@ -188,12 +196,33 @@ impl RetentionTask {
             partition.trim_alone(retention, offset);
         }
         if leads {
-            partition.trim(offset).await.map_err(unavailable)?;
+            // A projection may have begun while the listeners were asked.
+            let newer = slowest_projection(&partition.projection_offsets(), start..offset, &self.controller.map.get());
+            partition.trim(newer.map_or(offset, |newer| newer.offset)).await.map_err(unavailable)?;
         }
 
-        slowest.map_or(Ok(()), |(read, name)| {
-            Err(RetentionDelay::Listener(format!("{name} has read up to offset {read}")))
-        })
+        match (slowest, projection) {
+            (Some((read, name)), _) => Err(RetentionDelay::Listener(format!("{name} has read up to offset {read}"))),
+            (None, Some(ProjectionOffset { cursor, offset })) => {
+                Err(RetentionDelay::Projection { cursor, partition: partition.name(), offset })
+            }
+            (None, None) => Ok(()),
+        }
+    }
+
+    /// As [`Partition::projection_offsets`], at another node. There may be other cursors among them. `None`: no node has answered.
+    async fn ask_projection_offsets(&self, id: PartitionId, node: Option<NodeId>) -> Option<BTreeMap<String, Offset>> {
+        let link = self.controller.host.peers.link(node?)?;
+        let (consistency, session_offset) = Consistency::Stale.to_wire();
+        let read = cursor_call::Read { limit: u32::MAX, is_exact: false, consistency, session_offset };
+        let action = Some(cursor_call::Action::Read(read));
+        let call = pb::CursorCall { name: ProjectionCursor::PREFIX.into(), action, ..pb::CursorCall::default() };
+
+        let answer = link.request(id, peer_request::Body::Cursor(call), ASK_TIMEOUT).await.ok()?;
+        let peer_response::Body::Cursor(answer) = answer else { return None };
+        let cursor_answer::Outcome::Cursors(list) = answer.outcome? else { return None };
+        let cursors = pb::ListCursorsResponse::decode(list).ok()?.cursors;
+        Some(cursors.into_iter().map(|cursor| (cursor.name, cursor.offset)).collect())
     }
 
     /// Removes the logs and checkpoints of partitions that this node does not run any more. Their votes stay.
@@ -230,6 +259,30 @@ impl RetentionTask {
             && hosted.partition(id).is_none()
             && !map.get().plan_of(id).is_some_and(|plan| plan.hosts.contains(&host.node))
     }
+}
+
+/// The first offset that a projection has not stored.
+struct ProjectionOffset {
+    cursor: ProjectionCursor,
+    offset: Offset,
+}
+
+/// The projection that is furthest behind, of those that need some of the `expired` records. One whose next record is deleted already
+/// can never continue, so it does not count.
+fn slowest_projection(
+    offsets: &BTreeMap<String, Offset>,
+    expired: Range<Offset>,
+    map: &Map,
+) -> Option<ProjectionOffset> {
+    let behind = offsets.iter().filter(|(_, offset)| expired.contains(*offset));
+    let projections = behind.filter_map(|(name, offset)| {
+        Some(ProjectionOffset { cursor: ProjectionCursor::parse(name)?, offset: *offset })
+    });
+
+    let is_member = |node: NodeId| !map.removed.contains_key(&node);
+    projections
+        .filter(|projection| projection.cursor.node.is_none_or(is_member))
+        .min_by_key(|projection| projection.offset)
 }
 
 /// The retention of each partition of a topic. The partitions share the limit on bytes equally.
@@ -279,5 +332,26 @@ impl Controller {
             }
         }
         Err(format!("no replica of {name} says how far it has read"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use corduroy_proto::Timestamp;
+
+    #[test]
+    fn only_projections_that_can_continue_hold_records() {
+        let cursors = [("mailer", 3), ("_projection/late", 2), ("_projection@2/sales", 4), ("_projection/report", 6)];
+        let offsets = BTreeMap::from(cursors.map(|(name, offset)| (name.to_owned(), offset)));
+        let slowest = |expired: Range<Offset>, map: &Map| {
+            slowest_projection(&offsets, expired, map).map(|slowest| (slowest.cursor.name(), slowest.offset))
+        };
+
+        let mut map = Map::default();
+        assert_eq!(slowest(3..9, &map), Some(("_projection@2/sales".to_owned(), 4)));
+        map.removed.insert(2, Timestamp(1));
+        assert_eq!(slowest(3..9, &map), Some(("_projection/report".to_owned(), 6)));
+        assert_eq!(slowest(3..6, &map), None);
     }
 }

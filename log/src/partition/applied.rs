@@ -453,6 +453,13 @@ impl AppliedState {
         self.state().fold.verdict_without_effect(change)
     }
 
+    /// The offsets of the cursors whose names begin with a prefix.
+    pub(crate) fn cursor_offsets(&self, prefix: &str) -> BTreeMap<String, Offset> {
+        let state = self.state();
+        let cursors = state.fold.cursors().filter(|(name, _)| name.starts_with(prefix));
+        cursors.map(|(name, cursor)| (name.clone(), cursor.offset)).collect()
+    }
+
     /// All cursors, sorted by name.
     pub(crate) fn cursors(&self) -> BTreeMap<String, Cursor> {
         // Sorted after the lock is released.

@@ -6,16 +6,74 @@
 //!
 //! The *fence* of a cursor is a number (a fencing token) that keeps out a consumer that was replaced without knowing it:
 //! [`Partition::acquire_cursor`] raises the fence, and commits with a lower one are refused.
+//!
+//! A retention waits for no cursor, except for a [`ProjectionCursor`].
 use super::{Core, Partition, fold::CursorVerdict};
-use crate::{batch::CursorChange, error::LogError, id::Offset, vitals::Permit};
+use crate::{
+    batch::CursorChange,
+    error::LogError,
+    id::{NodeId, Offset},
+    vitals::Permit,
+};
 use corduroy_proto::{Consistency, Cursor};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 use tokio::sync::oneshot;
 
 /// Longest name of a cursor, in bytes.
 pub const CURSOR_NAME_BYTES: usize = 255;
 /// Longest metadata of a cursor in bytes, as in Kafka.
 const METADATA_BYTES: usize = 4096;
+
+/// The cursor of a *projection*: a consumer in the program of the nodes, which stores its position in a database of its own. The
+/// retention keeps the records from its offset on. It is displayed as `sales`, or as `sales@2` for the copy on node 2.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProjectionCursor {
+    /// Name of the projection.
+    pub projection: String,
+    /// The node that has this copy, if each has its own. The cursor stops counting when that node has left the cluster.
+    pub node: Option<NodeId>,
+}
+
+impl ProjectionCursor {
+    /// The names of all such cursors begin with this.
+    pub(crate) const PREFIX: &'static str = "_projection";
+
+    /// The name of the cursor, such as `_projection/sales` or `_projection@2/sales`.
+    pub fn name(&self) -> String {
+        let node = self.node.map(|node| format!("@{node}")).unwrap_or_default();
+        format!("{}{node}/{}", Self::PREFIX, self.projection)
+    }
+
+    /// Reads a [`ProjectionCursor::name`]. `None`: it is the name of another cursor.
+    pub fn parse(name: &str) -> Option<Self> {
+        let (node, projection) = name.strip_prefix(Self::PREFIX)?.split_once('/')?;
+        let node = if node.is_empty() { None } else { Some(node.strip_prefix('@')?.parse().ok()?) };
+        Some(ProjectionCursor { projection: projection.to_owned(), node })
+    }
+
+    /// Checks that a client may create or move the cursor with this name.
+    ///
+    /// # Errors
+    /// [`LogError::Invalid`] if the name is reserved for projections.
+    pub fn check_not_reserved(name: &str) -> Result<(), LogError> {
+        if name.starts_with(Self::PREFIX) {
+            let prefix = Self::PREFIX;
+            return Err(LogError::Invalid(format!(
+                "names that begin with {prefix} are reserved for projections: choose another"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for ProjectionCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.node {
+            Some(node) => write!(f, "{}@{node}", self.projection),
+            None => f.write_str(&self.projection),
+        }
+    }
+}
 
 /// What to do with a change that has an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,6 +171,11 @@ impl Partition {
     /// The offset of a cursor at this replica, which may be behind. 0 if there is none.
     pub(crate) fn cursor_offset(&self, name: &str) -> Offset {
         self.core.applied.cursor(name).map_or(0, |cursor| cursor.offset)
+    }
+
+    /// The offsets of the cursors of projections at this replica, by the name of the cursor.
+    pub(crate) fn projection_offsets(&self) -> BTreeMap<String, Offset> {
+        self.core.applied.cursor_offsets(ProjectionCursor::PREFIX)
     }
 
     /// Applies a commit or an acquisition, and returns the cursor. The change must have no stamp (the id by which retries are recognized).

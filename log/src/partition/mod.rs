@@ -43,7 +43,7 @@ pub use append::{AppendOptions, Expect};
 pub(crate) use checkpoint::table_of;
 pub use checkpoint::{ScratchTables, Table};
 pub use command_writer::{CommandWriter, WriteOutcome};
-pub use cursors::{CURSOR_NAME_BYTES, check_cursor_name};
+pub use cursors::{CURSOR_NAME_BYTES, ProjectionCursor, check_cursor_name};
 pub(crate) use cursors::{ChangeResult, Intent};
 pub use limit_usage::LimitUsage;
 pub use machine::{CommittedEntry, Machine, MachineFactory, MachineImage, TableImage};

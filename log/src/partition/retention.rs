@@ -20,7 +20,7 @@
 use super::{
     Partition,
     checkpoint::{Base, CheckpointSummary, LogStart},
-    cursors::Intent,
+    cursors::{Intent, ProjectionCursor},
     fold::{self, LogPosition, SIZE_STEPS, TrimPoint, UNCONFIRMED},
 };
 use crate::{
@@ -59,6 +59,19 @@ pub enum RetentionDelay {
     /// A service has not read the records, or cannot be asked. The text names the partition of the service.
     #[error("{0}")]
     Listener(String),
+    /// A projection has not stored the records.
+    #[error(
+        "the projection {cursor} has stored up to offset {offset}. If it was removed from the program, run `cursors delete {partition} {}`",
+        .cursor.name()
+    )]
+    Projection {
+        /// The projection that is furthest behind.
+        cursor: ProjectionCursor,
+        /// `topic/partition`.
+        partition: String,
+        /// The first offset that it needs.
+        offset: Offset,
+    },
     /// The partition or the cluster map has no leader with a majority.
     #[error("{0}")]
     Unavailable(String),
@@ -95,6 +108,7 @@ impl RetentionDelay {
     pub fn cause(&self) -> &'static str {
         match self {
             RetentionDelay::Listener(_) => "listener",
+            RetentionDelay::Projection { .. } => "projection",
             RetentionDelay::Unavailable(_) => "unavailable",
             RetentionDelay::Idempotency => "idempotency",
             RetentionDelay::Backup => "backup",
@@ -175,7 +189,7 @@ impl Partition {
         self.core.applied.base_with_archive().map(|base| base.summary).unwrap_or_default()
     }
 
-    /// Why this replica keeps records although the retention lets them go. Only the leader knows of listening services.
+    /// Why this replica keeps records although the retention lets them go. Only the leader knows of listeners and projections.
     pub fn retention_delay(&self) -> Option<RetentionDelay> {
         let overdue = "a file with deleted records is not rewritten yet: the disk is low or slow, or the file has \
                        damaged or uncommitted entries";

@@ -140,6 +140,8 @@ async fn every_reader_is_told_about_deleted_records() {
     assert_eq!(alter(0, &[TOPIC, "--retain", "all"]), "clicks keeps all records\n");
     client.append(TOPIC, Some(0), vec![NewRecord::new("new")]).await.unwrap();
 
+    let holding = client.commit_cursor(TOPIC, 0, "_projection/late", 3, 0).await;
+    assert!(matches!(&holding, Err(Error::Invalid(why)) if why.contains("reserved")), "{holding:?}");
     let refused = client.read(TOPIC, 0, 1, &ReadOptions::default()).await;
     assert!(matches!(refused, Err(Error::Trimmed { start: 3, .. })), "{refused:?}");
     let found = client.offset_for_time(TOPIC, 0, corduroy_client::Timestamp(0), &ReadOptions::default()).await.unwrap();

@@ -5,6 +5,7 @@ mod checkouts;
 mod deploys;
 mod engine;
 mod log_time;
+mod projections;
 mod retention;
 mod sessions;
 mod starts;

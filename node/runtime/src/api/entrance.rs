@@ -22,8 +22,8 @@ use crate::{
     },
 };
 use corduroy_log::{
-    AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, NewRecord, NodeId, Offset, Partition, Record, Topic,
-    check_cursor_name, check_topic_name, partition_for_key,
+    AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, NewRecord, NodeId, Offset, Partition, ProjectionCursor,
+    Record, Topic, check_cursor_name, check_topic_name, partition_for_key,
 };
 use futures::future::{BoxFuture, join_all};
 use std::{
@@ -327,6 +327,9 @@ impl Entrance<'_> {
         self.require(Right::Read(topic), object)?;
         self.require(Right::Cursor(consumer_of(name)), object)?;
         check_cursors(topic)?;
+        if change != CursorChange::Delete {
+            ProjectionCursor::check_not_reserved(name)?;
+        }
         self.check_running()?;
 
         let (verb, detail) = match change {

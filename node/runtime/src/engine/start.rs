@@ -119,7 +119,8 @@ impl Merger {
         self.is_at_event() && self.records.is_empty()
     }
 
-    /// Advances the position to just after the next delivery. `None`: it has advanced as far as it can without a page or records.
+    /// Advances the position to just after the next delivery. `None`: a page or records are needed, or a page has ended. So no event
+    /// comes between two `None`s together with the state of its key.
     fn next_delivery(&mut self) -> Option<Delivery> {
         loop {
             if self.is_at_event() {
@@ -146,6 +147,7 @@ impl Merger {
                         self.position.delivered = Delivered::All;
                     }
                     self.page = None;
+                    return None;
                 }
             }
         }

@@ -33,7 +33,8 @@ pub(crate) use self::{coordinator::summary, offsets::ResetTo};
 
 use self::call_ids::{OpenCall, SentCalls};
 use corduroy_log::{
-    CallError, LeaderSearch, Leadership, LimitUsage, Log, LogError, NewTopic, Term, check_cursor_name,
+    CallError, LeaderSearch, Leadership, LimitUsage, Log, LogError, NewTopic, ProjectionCursor, Term,
+    check_cursor_name,
     world::{self, Instant},
 };
 use corduroy_proto::{
@@ -161,6 +162,7 @@ impl Groups {
         Box::pin(async move {
             if !matches!(call.action, Some(Action::List(_))) {
                 check_cursor_name(&call.group)?;
+                ProjectionCursor::check_not_reserved(&call.group)?;
             }
             let is_read = matches!(call.action, Some(Action::Get(_) | Action::List(_)));
             if is_read && matches!(self.log.find_topic(TOPIC), Err(LogError::UnknownTopic(_))) {

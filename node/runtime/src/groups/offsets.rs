@@ -5,7 +5,7 @@
 use super::{GroupError, Groups};
 use corduroy_log::{
     Consistency::Linearizable,
-    LogError, Offset, Timestamp,
+    LogError, Offset, ProjectionCursor, Timestamp,
     world::{self, Instant},
 };
 use corduroy_proto::groups::{FenceRequest, group_call::Action};
@@ -83,6 +83,8 @@ impl Groups {
 
     /// Moves cursors. Each gets this fence, or keeps its own if that is higher.
     pub(crate) async fn move_cursors(&self, name: &str, resets: &[Reset], fence: u64) -> Result<(), LogError> {
+        ProjectionCursor::check_not_reserved(name)?;
+
         let commit = |reset: Reset| async move {
             self.log.commit_cursor(&reset.topic, reset.partition, name, reset.offset, fence.max(reset.fence), "").await
         };

@@ -119,9 +119,10 @@ impl Builder {
     where
         F: Future<Output = Result<P, ProjectionError>> + Send + 'static,
     {
-        let (progress, latest) = tokio::sync::watch::channel(Vec::new());
-        self.consumers(move |_| std::future::ready(latest.borrow().clone()))
-            .background_task(|node| projection::run(node.services(), DataDir::of(node.shared.config()), progress, open))
+        self.background_task(move |node| {
+            let dir = DataDir::of(node.shared.config());
+            projection::run(node.services(), move || dir.clone().open(open.clone()))
+        })
     }
 
     /// The services that were added.

@@ -4,6 +4,7 @@ use crate::{
     config::{ServiceConfig, StateLimits},
     engine::{
         calls::{CommandAnswer, CommandError, CommandOptions, Services},
+        projection::{self, Projection, ProjectionError},
         registry::Registry,
     },
     groups::Groups,
@@ -373,6 +374,16 @@ impl SimServices {
             Err(TaskError::Cancelled) => None,
             Err(TaskError::Panicked(message)) => panic!("{message}"),
         }
+    }
+
+    /// Runs a projection on a running node, until that node ends. `open` is called whenever the projection starts there, and after each
+    /// error. It must use no real I/O: keep the database in memory.
+    pub fn start_projection<P: Projection, F>(&self, node: NodeId, open: impl Fn() -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = Result<P, ProjectionError>> + Send + 'static,
+    {
+        let registry = self.registry(node).expect("created when the node started");
+        drop(self.cluster.sim().spawn_on(node, projection::run(Services::new(&registry), open)));
     }
 
     /// Starts the task with which a running node coordinates consumer groups. It ends with the node.

@@ -59,10 +59,10 @@ fn step(merger: &mut Merger, source: &Source, copy: &mut States) {
         None if merger.needs_page() => {
             merger.page = Some(source.page(merger.position.delivered.last_key().unwrap_or_default()));
         }
-        None => {
-            assert!(merger.needs_records());
+        None if merger.needs_records() => {
             merger.records = source.events.iter().skip(merger.position.offset as usize).take(3).cloned().collect();
         }
+        None => {}
     }
 }
 

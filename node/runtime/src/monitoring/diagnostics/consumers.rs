@@ -1,9 +1,9 @@
-//! The lag of consumers. The leader of a partition reports the *cursors* (committed offsets) that are stored in it. If the partition
-//! belongs to a service, it also reports how far that has read its *sources*, the topics that it listens to. Other consumers, such
-//! as projections and webhooks, are reported by the node that runs them.
+//! The lag of consumers. The leader of a partition reports the *cursors* (committed offsets) that are stored in it, also those of
+//! projections. If the partition belongs to a service, it also reports how far that has read its *sources*, the topics that it listens
+//! to. Other consumers, such as webhooks, are reported by the node that runs them.
 use super::lock;
 use crate::engine::{calls::Services, projection::ConsumerOffset, registry::Registry};
-use corduroy_log::{Consistency, Log, Offset, Partition, PartitionId, Timestamp};
+use corduroy_log::{Consistency, Log, NodeId, Offset, Partition, PartitionId, ProjectionCursor, Timestamp};
 use corduroy_proto::v1::ConsumerPosition;
 use futures::future::{BoxFuture, join_all};
 use std::{
@@ -74,9 +74,10 @@ impl Consumers {
         running.extend(self.of_program(services).await);
         let mut all = with_bounds(log, running).await;
 
+        let members: Vec<NodeId> = log.members().iter().map(|member| member.address.id).collect();
         let mut omitted = 0;
         for partition in &led {
-            all.extend(of_cursors(partition).await);
+            all.extend(of_cursors(partition, &members).await);
             if all.len() > MAX_POSITIONS {
                 all.sort_by_key(|Unread { position, .. }| (position.kind == "cursor", Reverse(position.lag)));
                 omitted += all.drain(MAX_POSITIONS..).count() as u64;
@@ -122,18 +123,20 @@ fn unread(position: ConsumerPosition, source: &Source) -> Unread {
     }
 }
 
-async fn of_cursors(partition: &Partition) -> Vec<Unread> {
+/// Leaves out the projections of nodes that have left the cluster.
+async fn of_cursors(partition: &Partition, members: &[NodeId]) -> Vec<Unread> {
     let cursors = partition.cursors(Consistency::Stale).await.unwrap_or_default();
     let info = partition.info();
     let source = Source { id: info.id, bounds: Some(info.start..info.end) };
 
-    let positions = cursors.into_iter().map(|(name, cursor)| ConsumerPosition {
-        kind: "cursor".into(),
-        name,
-        topic: info.topic.clone(),
-        source: info.partition,
-        offset: cursor.offset,
-        ..Default::default()
+    let positions = cursors.into_iter().filter_map(|(name, cursor)| {
+        let (kind, name) = match ProjectionCursor::parse(&name) {
+            Some(projection) if projection.node.is_some_and(|node| !members.contains(&node)) => return None,
+            Some(projection) => ("projection", projection.to_string()),
+            None => ("cursor", name),
+        };
+        let topic = info.topic.clone();
+        Some(to_position(ConsumerOffset { kind, name, topic, partition: info.partition, offset: cursor.offset }))
     });
     positions.map(|position| unread(position, &source)).collect()
 }
