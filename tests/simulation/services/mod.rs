@@ -2,6 +2,7 @@
 mod activities;
 mod checkout_replicas;
 mod checkouts;
+mod corrections;
 mod deploys;
 mod engine;
 mod log_time;
@@ -10,5 +11,6 @@ mod retention;
 mod sessions;
 mod starts;
 mod state_tables;
+mod successor;
 mod versions;
 mod void_before_hold;
