@@ -21,7 +21,7 @@ pub(crate) enum ScheduleError {
 /// The first time of a schedule after `now`.
 ///
 /// As in Vixie cron, a fixed hour fires once on the days when the clocks change: at its first occurrence, or an hour
-/// later if it is skipped.
+/// later if it is skipped. An hour field that matches all 24 hours, such as `*/1`, is not fixed.
 #[cfg(feature = "cron")]
 pub(super) fn next_time(schedule: &str, now: Timestamp) -> Result<Timestamp, ScheduleError> {
     evaluate_cron(schedule, now)
@@ -44,7 +44,8 @@ fn evaluate_cron(schedule: &str, now: Timestamp) -> Result<Timestamp, Box<dyn st
     let zone = TimeZone::get(zone)?;
     let now = jiff::Timestamp::from_microsecond(now.0.try_into()?)?;
 
-    let mut next = if hour == "*" { cronexpr::parse_crontab(schedule)?.find_next(now)?.timestamp() } else { now };
+    let crontab = cronexpr::parse_crontab(schedule)?;
+    let mut next = if matches_every_hour(hour)? { crontab.find_next(now)?.timestamp() } else { now };
 
     // Search a fixed hour in UTC, where each local time exists exactly once.
     let in_utc = cronexpr::parse_crontab(&format!("{} UTC", fields[..5].join(" ")))?;
@@ -54,6 +55,18 @@ fn evaluate_cron(schedule: &str, now: Timestamp) -> Result<Timestamp, Box<dyn st
         next = zone.to_timestamp(local)?;
     }
     Ok(Timestamp(next.as_microsecond().try_into()?))
+}
+
+/// Whether the hour field of a schedule means the same as `*`.
+#[cfg(feature = "cron")]
+fn matches_every_hour(field: &str) -> Result<bool, Box<dyn std::error::Error>> {
+    let crontab = cronexpr::parse_crontab(&format!("0 {field} * * * UTC"))?;
+    for hour in 0..24 {
+        if !crontab.matches(jiff::Timestamp::from_second(hour * 3600)?)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// The step that replaces a repeating timer by its successor. It comes before the decision, which may fail, or cancel
@@ -117,6 +130,9 @@ mod tests {
             ("30 2 * * * Europe/Berlin", ["10-30T00:30", "10-31T00:30", "11-01T01:30"]),
             ("30 2 * * * Europe/Berlin", ["10-31T01:10", "11-01T01:30", "11-02T01:30"]),
             ("30 * * * * Europe/Berlin", ["10-31T00:30", "10-31T01:30", "10-31T02:30"]),
+            ("0 */1 * * * Europe/Berlin", ["10-31T00:00", "10-31T01:00", "10-31T02:00"]),
+            ("0 0-23 * * * Europe/Berlin", ["10-31T00:00", "10-31T01:00", "10-31T02:00"]),
+            ("0 0-22 * * * Europe/Berlin", ["10-31T00:00", "10-31T02:00", "10-31T03:00"]),
             ("0 9 * * MON UTC", ["01-04T08:59:59.9", "01-04T09:00", "01-11T09:00"]),
         ] {
             for pair in times.windows(2) {
