@@ -24,7 +24,10 @@ use corduroy_log::{
     backup::{BackupError, BackupReplay, Progress},
     check_name, check_topic_name, world,
 };
-use corduroy_proto::runtime::{self as pb, service_call};
+use corduroy_proto::{
+    runtime::{self as pb, service_call},
+    v1::PartitionMismatch,
+};
 use prost::Message;
 use std::{
     any::Any,
@@ -92,7 +95,8 @@ impl Registry {
         self.service_with(service, S::PARTITIONS)
     }
 
-    /// Adds a service. Its topic is created with this number of partitions. An existing topic keeps its own.
+    /// Adds a service. Its topic is created with this number of partitions. An existing topic keeps its own, and
+    /// `status` warns if that is another one.
     pub fn service_with<S: Service>(self, service: S, partitions: u32) -> Self {
         self.any_service(erase(Arc::new(service)), partitions)
     }
@@ -360,7 +364,7 @@ impl Registry {
         }
     }
 
-    /// Creates the topic of a service as soon as enough nodes run it.
+    /// Creates the topic of a service as soon as enough nodes run it. Warns if it exists with another number of partitions.
     async fn create_topic(self, log: Log, name: &'static str, partitions: u32) {
         let new = NewTopic {
             service: Some(name.into()),
@@ -371,12 +375,26 @@ impl Registry {
         while !log.is_stopping() && log.topic(name).is_none() {
             if count_nodes(&log, name).is_some_and(|nodes| nodes >= self.needed_nodes(&log, name)) {
                 match log.create_topic(new.clone()).await {
-                    Ok(_) | Err(LogError::TopicExists(_)) => return,
+                    Ok(_) | Err(LogError::TopicExists(_)) => break,
                     Err(error) => tracing::debug!(topic = name, %error, "cannot create the topic yet"),
                 }
             }
             world::sleep(TOPIC_RETRY).await;
         }
+
+        if let Some(PartitionMismatch { declared, actual, .. }) = self.partition_mismatch(&log, name) {
+            tracing::warn!(
+                "service {name} is declared with {declared} partitions, but its topic keeps the {actual} with which it was \
+                 created: see docs/use/writing-a-service.md"
+            );
+        }
+    }
+
+    /// Both numbers of partitions, if this node declares another one for a service than its topic has.
+    pub(crate) fn partition_mismatch(&self, log: &Log, service: &str) -> Option<PartitionMismatch> {
+        let declared = self.host(service)?.partitions;
+        let actual = log.topic(service)?.partitions.len() as u32;
+        (declared != actual).then(|| PartitionMismatch { service: service.into(), declared, actual })
     }
 
     /// Number of nodes that must run a service before its topic is created.

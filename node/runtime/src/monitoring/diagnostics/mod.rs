@@ -87,6 +87,7 @@ impl Observations {
             detours: log.detours().into_iter().map(|(peer, through)| v1::Detour { peer, through }).collect(),
             stopped_services: log.stopped_services(),
             waiting_builds: log.waiting_builds().into_iter().collect(),
+            partition_mismatches: partition_mismatches(log, &services.registry),
             ..v1::NodeDiagnostics::default()
         }
     }
@@ -120,6 +121,10 @@ fn near_limits(log: &Log, registry: &Registry) -> Vec<v1::NearLimit> {
 
 fn share(used: u64, limit: u64) -> f64 {
     used as f64 / limit as f64
+}
+
+fn partition_mismatches(log: &Log, registry: &Registry) -> Vec<v1::PartitionMismatch> {
+    registry.enabled_services().filter_map(|service| registry.partition_mismatch(log, service)).collect()
 }
 
 /// The work that waits for the end of the hold, in the partitions that this node leads. A cluster is *held* from its restore until
@@ -158,3 +163,6 @@ fn stage_latency(Latency { metric, label, count, p50, p99, current }: Latency) -
     };
     v1::StageLatency { stage, subject, count, p50: micros(p50), p99: micros(p99), current: micros(current) }
 }
+
+#[cfg(all(test, feature = "testing"))]
+mod tests;

@@ -4,7 +4,10 @@ use corduroy_log::telemetry::ElectionReason;
 use corduroy_proto::v1::{self, BackupState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// What the nodes have measured and seen.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -36,6 +39,8 @@ pub struct Diagnostics {
     pub hold: Option<Hold>,
     /// The tables that have reached 70 % of their limit: the 100 fullest of each node.
     pub near_limits: Vec<NearLimit>,
+    /// The services for which a node declares another number of partitions than their topics have, by name.
+    pub partition_mismatches: Vec<PartitionMismatch>,
     /// The metrics and the settings of each node, if they were requested.
     #[serde(skip)]
     pub details: BTreeMap<u64, (String, String)>,
@@ -77,6 +82,17 @@ pub struct NearLimit {
     pub used: u64,
     /// The number at which more are refused.
     pub limit: u64,
+}
+
+/// A service whose declared number of partitions has no effect, because its topic exists with another one.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct PartitionMismatch {
+    /// Name of the service.
+    pub service: String,
+    /// The number in the program or its settings.
+    pub declared: u32,
+    /// The number that the topic has.
+    pub actual: u32,
 }
 
 /// A restored cluster that waits for `cluster resume`.
@@ -260,7 +276,7 @@ pub(crate) fn backup_state(run: &v1::BackupRun) -> &'static str {
 
 impl Diagnostics {
     /// `now`: in microseconds since 1970.
-    pub(super) fn merge(cluster: &ClusterStatus, answers: Vec<v1::NodeDiagnostics>, now: u64) -> Self {
+    pub(crate) fn merge(cluster: &ClusterStatus, answers: Vec<v1::NodeDiagnostics>, now: u64) -> Self {
         let is_silent = |node: &u64| answers.iter().all(|answer| answer.node != *node);
         let leaderless = cluster.partitions.iter().filter(|partition| partition.leader.as_ref().is_none_or(is_silent));
         let mut all = Diagnostics {
@@ -275,6 +291,7 @@ impl Diagnostics {
                 .collect(),
             backups: merge_backups(&answers, now),
             elections: merge_elections(&answers),
+            partition_mismatches: merge_partition_mismatches(&answers),
             ..Diagnostics::default()
         };
 
@@ -326,6 +343,16 @@ fn merge_detours(answers: &[v1::NodeDiagnostics]) -> Vec<BrokenLink> {
         }
     }
     links.into_iter().map(|(nodes, through)| BrokenLink { nodes, through }).collect()
+}
+
+/// One report of each mismatch. Usually all nodes of a service declare the same number.
+fn merge_partition_mismatches(answers: &[v1::NodeDiagnostics]) -> Vec<PartitionMismatch> {
+    let mut mismatches = BTreeSet::new();
+    for reported in answers.iter().flat_map(|answer| &answer.partition_mismatches) {
+        let v1::PartitionMismatch { service, declared, actual } = reported.clone();
+        mismatches.insert(PartitionMismatch { service, declared, actual });
+    }
+    mismatches.into_iter().collect()
 }
 
 /// Sums up the work of each service. `None`: no node is held.

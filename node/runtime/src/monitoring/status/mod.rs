@@ -7,7 +7,7 @@ pub(crate) use self::diagnostics::backup_state;
 pub use self::{
     diagnostics::{
         Backup, BrokenLink, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit,
-        StageLatency, StoppedService, TopicUsage,
+        PartitionMismatch, StageLatency, StoppedService, TopicUsage,
     },
     warnings::{Finding, show_seconds, show_size},
 };

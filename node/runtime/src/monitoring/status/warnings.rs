@@ -3,8 +3,8 @@
 //!
 //! The limits are those of the alert rules in `deploy/monitoring/alerts.yaml`.
 use super::{
-    BrokenLink, Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit, StageLatency, StoppedService,
-    TopicUsage,
+    BrokenLink, Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit, PartitionMismatch, StageLatency,
+    StoppedService, TopicUsage,
 };
 use corduroy_log::telemetry::ElectionReason;
 use serde::Serialize;
@@ -73,6 +73,7 @@ impl Diagnostics {
             self.late_consumers(),
             self.filling_disks(),
             self.filling_tables(),
+            self.partition_mismatches.iter().map(report_partition_mismatch).collect(),
             self.old_backup(),
             self.failed_leaders(),
         ]
@@ -222,6 +223,16 @@ fn report_held_work(HeldWork { service, effects, timers, events }: &HeldWork) ->
 fn report_held_deletion(topic: &str, records: u64) -> Finding {
     let advice = format!("to keep them, run `corduroy topics alter {topic} --retain all` first");
     Finding::new(format!("once it is resumed, topic {topic} loses {}", counted(records, "expired record")), &advice)
+}
+
+fn report_partition_mismatch(PartitionMismatch { service, declared, actual }: &PartitionMismatch) -> Finding {
+    let declared = counted(u64::from(*declared), "partition");
+    Finding::new(
+        format!(
+            "service {service} is declared with {declared}, but its topic keeps the {actual} with which it was created"
+        ),
+        &format!("declare {actual} again. docs/use/writing-a-service.md says why the number is fixed"),
+    )
 }
 
 fn report_if_slow(latency: &StageLatency) -> Option<Finding> {

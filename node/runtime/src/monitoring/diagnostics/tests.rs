@@ -1,0 +1,57 @@
+//! What `status` says about services, from the reports of simulated nodes.
+use super::*;
+use crate::{
+    monitoring::status::Diagnostics,
+    service::{Aggregate, Decide, Refusal, contract},
+    testing::{ServiceSim, SimServices},
+};
+use corduroy_client::ClusterStatus;
+
+/// A command sets the length of a text.
+struct Notes;
+
+contract!(Notes { name: "notes", command: u32, event: u32, state: String });
+
+impl Aggregate for Notes {
+    fn decide(&self, _: &String, length: u32, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        cx.emit(length);
+        Ok(())
+    }
+
+    fn evolve(text: &mut String, length: &u32) {
+        *text = "a".repeat(*length as usize);
+    }
+}
+
+/// The texts of the warnings about services.
+async fn warnings(cluster: &SimServices) -> Vec<String> {
+    let mut answers = Vec::new();
+    for node in cluster.logs().running() {
+        let diagnose = async |services: Services| {
+            let log = services.log().expect("the node has started");
+            Observations::default().diagnose(log, &services, Duration::ZERO, 0).await
+        };
+        answers.push(cluster.on(node, diagnose).await.expect("the node runs"));
+    }
+
+    let findings = Diagnostics::merge(&ClusterStatus::default(), answers, 0).warnings();
+    findings.into_iter().map(|finding| finding.text).filter(|text| text.contains("service notes")).collect()
+}
+
+#[test]
+fn changed_number_of_partitions_is_a_warning_and_the_node_starts() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = sim.cluster(3, |node| node.service_with(Notes, 2)).await;
+        assert_eq!(warnings(&cluster).await, [""; 0]);
+
+        for node in [1, 2] {
+            cluster.deploy(node, |node| node.service_with(Notes, 4)).await;
+            cluster.ready().await;
+        }
+        cluster.command::<Notes>("a", &1).await.expect("the service runs");
+
+        let expected =
+            "service notes is declared with 4 partitions, but its topic keeps the 2 with which it was created";
+        assert_eq!(warnings(&cluster).await, [expected]);
+    });
+}
