@@ -6,6 +6,7 @@ mod corrections;
 mod deploys;
 mod engine;
 mod log_time;
+mod operators;
 mod projections;
 mod retention;
 mod sessions;

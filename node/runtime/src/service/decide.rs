@@ -386,6 +386,7 @@ impl<'a, S: Service> Decide<'a, S> {
             first: self.now.0,
             last: self.now.0,
             again: 0,
+            client: None,
         });
     }
 

@@ -88,7 +88,8 @@ pub struct CommandAnswer<T> {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum CommandError {
-    /// The service refused the command for a business reason. This answer is final.
+    /// The service refused the command for a business reason. This answer is final, except for the refusal `fault`: that command is
+    /// a dead letter, and its idempotency key returns the result once it is redriven.
     Refused(CommandAnswer<Refusal>),
     /// The idempotency key was used for another command.
     Mismatch,
@@ -203,7 +204,7 @@ impl Services {
     }
 
     /// Executes a dead letter again and waits for the result. If it fails again, it is a dead letter again, and the
-    /// answer is a refusal.
+    /// answer is a refusal. Otherwise the command of a client gets its reply or refusal, when it is repeated with its idempotency key.
     ///
     /// # Errors
     /// As [`Services::command`]. Refusals are `unknown-dead-letter`, `dead-letter-settled` and `fault`.

@@ -126,9 +126,26 @@ struct Execution<'a> {
 }
 
 impl Execution<'_> {
-    /// The client that waits for the reply of the service. A redrive is answered with its own result, not with that reply.
+    /// The command that gets the reply of the service: this one, or the one that is redriven. The redrive itself is answered with
+    /// its own result, not with that reply.
     fn client(&self) -> Option<CommandId> {
-        self.command_id.filter(|_| matches!(self.cause, Cause::Command(_)))
+        match self.cause {
+            Cause::Command(_) => self.command_id,
+            _ => CommandId::from_bytes(&self.letter?.client.as_ref()?.command_id),
+        }
+    }
+
+    fn origin(&self) -> Origin<'_> {
+        let principal = match &self.cause {
+            Cause::Command(command) => Some(&command.principal),
+            _ => self.letter.and_then(|letter| letter.client.as_ref()).map(|client| &client.principal),
+        };
+
+        match (principal, &self.input.source) {
+            (Some(name), _) => Origin::Client { principal: Some(name.as_str()).filter(|name| !name.is_empty()) },
+            (None, Some(source)) => Origin::Event(EventPosition::of(source)),
+            (None, None) => Origin::Timer,
+        }
     }
 }
 
@@ -495,14 +512,8 @@ impl Executor {
     }
 
     fn call_rules(&mut self, execution: &Execution<'_>) -> Result<Decision, Unreadable> {
-        let pb::Input { key, command, source, tries, .. } = execution.input;
-        let origin = match (&execution.cause, source) {
-            (Cause::Command(command), _) => {
-                Origin::Client { principal: Some(&*command.principal).filter(|name| !name.is_empty()) }
-            }
-            (_, Some(source)) => Origin::Event(EventPosition::of(source)),
-            _ => Origin::Timer,
-        };
+        let pb::Input { key, command, tries, .. } = execution.input;
+        let origin = execution.origin();
 
         let context = DecisionContext {
             state: &self.state,
@@ -592,11 +603,13 @@ impl Executor {
             "{total} bytes of events and timers, {largest} in one event: the limits are {} and {}",
             self.input_limit, self.event_limit
         );
-        let Some(client) = execution.client() else { return self.give_up(execution, DeadLetterKind::Fault, why) };
+        if !matches!(execution.cause, Cause::Command(_)) {
+            return self.give_up(execution, DeadLetterKind::Fault, why);
+        }
 
         // The client can send less. A dead letter would block the key, and could never be retried.
         let refusal = Refusal::new("too-large", format!("the command causes {why}"));
-        self.answer_only(execution.cause, Some(client), Err(refusal))
+        self.answer_only(execution.cause, execution.command_id, Err(refusal))
     }
 
     /// Adds a step. Its events must already be in the draft.

@@ -147,7 +147,7 @@ impl CommandHistory {
         }
     }
 
-    /// Sets the index of the entry with a command's answer.
+    /// Sets the index of the entry with a command's answer. It replaces an earlier one, as after the redrive of a failed command.
     pub(crate) fn answer(&mut self, id: &CommandId, index: u64) {
         if let Some(past) = self.generated.get_mut(id) {
             past.answered = index;

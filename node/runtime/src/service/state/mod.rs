@@ -12,7 +12,7 @@ use corduroy_proto::runtime::{self as pb, step::Cause};
 use imbl::{OrdMap, OrdSet, Vector};
 use prost::Message;
 use std::{any::Any, sync::Arc};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 pub(crate) mod aggregates;
 mod memory_limit;
@@ -100,6 +100,8 @@ pub(crate) struct State {
     letters: OrdMap<u64, Arc<pb::DeadLetter>>,
     /// Automatic retries of dead letters.
     letters_due: OrdSet<Due>,
+    /// Ids of the dead letters of clients, by the ids of their commands.
+    letter_ids: OrdMap<Bytes, u64>,
     /// Number of dead letters by key.
     blocked: OrdMap<Arc<str>, u64>,
     next_letter: u64,
@@ -133,6 +135,7 @@ impl State {
             next_timer: 1,
             letters: OrdMap::new(),
             letters_due: OrdSet::new(),
+            letter_ids: OrdMap::new(),
             blocked: OrdMap::new(),
             next_letter: 1,
             parked: OrdMap::new(),
@@ -340,7 +343,8 @@ impl State {
             Some(Cause::Parked(key)) => self.pop_parked(key),
             Some(Cause::Redrive(redrive)) => self.remove_letter(redrive.letter),
             Some(Cause::Discard(discard)) => self.remove_letter(discard.letter),
-            Some(Cause::Command(_) | Cause::Source(_) | Cause::Schedule(_)) | None => {}
+            Some(Cause::Command(command)) => self.detach_letter(&command.id),
+            Some(Cause::Source(_) | Cause::Schedule(_)) | None => {}
         }
 
         // Cancel timers first, because a new timer may have the name of a cancelled one.
@@ -405,6 +409,9 @@ impl State {
         if letter.again != 0 {
             self.letters_due.insert(Due::of_letter(&letter));
         }
+        if let Some(client) = &letter.client {
+            self.letter_ids.insert(client.command_id.clone(), letter.id);
+        }
 
         self.letters.insert(letter.id, Arc::new(letter));
     }
@@ -414,11 +421,28 @@ impl State {
         self.hash = self.hash.wrapping_sub(hash_of("letter", &letter.encode_to_vec()));
 
         self.letters_due.remove(&Due::of_letter(&letter));
+        if let Some(client) = &letter.client {
+            self.letter_ids.remove(&client.command_id);
+        }
+
         let Some(key) = blocked_key(&letter) else { return };
         match self.blocked.get(&key).copied() {
             Some(count) if count > 1 => drop(self.blocked.insert(key, count - 1)),
             _ => drop(self.blocked.remove(&key)),
         }
+    }
+
+    /// Takes an idempotency key from the dead letter that has it, because it has expired and a new command uses it. Otherwise a
+    /// redrive would replace the answer to that command.
+    fn detach_letter(&mut self, command_id: &Bytes) {
+        let Some(id) = self.letter_ids.get(command_id).copied() else { return };
+        let mut letter = (*self.letters[&id]).clone();
+        self.remove_letter(id);
+
+        // The rules still need an id, to defer the reply.
+        let unused = xxh3_128(&[&command_id[..], &id.to_le_bytes()[..]].concat());
+        letter.client.get_or_insert_default().command_id = Bytes::copy_from_slice(&unused.to_le_bytes());
+        self.add_letter(letter);
     }
 
     fn park(&mut self, input: pb::Input) {

@@ -235,8 +235,9 @@ impl ProblemKind {
 
     /// Internal error of the service.
     pub const FAULT: Self = Self::new("fault", StatusCode::INTERNAL_SERVER_ERROR, "Internal error of the service",
-        "This is a defect. The request is stored as a dead letter and has not changed anything.",
-        "Tell an operator, who can retry the dead letter after the defect is fixed.");
+        "This is a defect. The request has not changed anything yet. It is stored as a dead letter, and takes effect if that is retried.",
+        "Tell an operator, who can retry the dead letter after the defect is fixed. Repeat the request only with the same \
+         idempotency key, which then returns its result.");
 
     /// A partition has no leader.
     pub const NO_QUORUM: Self = Self::new("no-quorum", StatusCode::SERVICE_UNAVAILABLE, "A partition has no leader",

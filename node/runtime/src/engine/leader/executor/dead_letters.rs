@@ -1,6 +1,8 @@
 //! Stores, *redrives* (executes again) and discards dead letters. An input that cannot be executed becomes a dead letter, and later
 //! events and timers with the same key are *parked*: they wait behind it (R58). Commands of an event are also parked if their batch
 //! has no more room.
+//!
+//! The command of a client is redriven in the name of that client. Its answer then replaces the fault that the idempotency key had.
 use super::{Executor, PoisonInput, StepResult, routing::route};
 use crate::service::{CommandId, DeadLetterKind, Refusal, Unreadable};
 use corduroy_log::Timestamp;
@@ -13,6 +15,9 @@ use std::time::Duration;
 const MAX_POISON: usize = 1024;
 /// Bytes of an error that a dead letter keeps.
 const MAX_ERROR: usize = 2048;
+/// Ends the answer to a client whose command has become a dead letter.
+const MAY_TAKE_EFFECT: &str =
+    ", and may take effect later. Repeat it only with the same idempotency key, which then returns its result";
 
 /// The part of a cause that stays the same when its input is executed again. The expiry time of a command does not.
 pub(crate) fn identity(cause: &Cause) -> Cause {
@@ -198,7 +203,8 @@ impl Executor {
         let id = before.map_or(0, |letter| letter.id);
         let number = if id == 0 { self.state.next_letter() } else { id };
         let name = format!("{}-{}-{number}", self.service.info().name, self.place.partition);
-        let refusal = Refusal::new("fault", format!("{failed}. The request is stored as dead letter {name}"))
+        let advice = if is_of_client { MAY_TAKE_EFFECT } else { "" };
+        let refusal = Refusal::new("fault", format!("{failed}. The request is stored as dead letter {name}{advice}"))
             .text("deadLetterId", name);
         let answers = command_id.map(|id| pb::Answer {
             id: id.to_bytes(),
@@ -206,6 +212,12 @@ impl Executor {
             positions: Vec::new(),
         });
 
+        let client = match &cause {
+            Cause::Command(command) => {
+                Some(pb::Client { command_id: command.id.clone(), principal: command.principal.clone() })
+            }
+            _ => before.and_then(|letter| letter.client.clone()),
+        };
         let now = self.draft.time.0;
         let redriven = input.effect.as_ref().map_or(0, |effect| effect.redriven);
         let letter = self.with_retry_time(pb::DeadLetter {
@@ -217,6 +229,7 @@ impl Executor {
             first: before.map_or(now, |letter| letter.first),
             last: now,
             again: 0,
+            client,
         });
 
         let step = pb::Step {

@@ -564,3 +564,75 @@ fn key_of_another_partition_is_a_fault_that_only_operators_see() {
         }
     }
 }
+
+/// Fails until it is fixed. Then it replies with the principal, and refuses [`REFUSED`].
+struct Greeter {
+    is_fixed: bool,
+}
+
+contract!(Greeter { name: "greeter", command: u64, event: (), state: (), reply: String });
+
+impl Service for Greeter {
+    type Partition = ();
+
+    fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        match (input.origin, *input.command) {
+            _ if !self.is_fixed => cx.fault("a defect"),
+            (_, REFUSED) => return Err(Refusal::new("no-funds", "the account is empty")),
+            (Origin::Client { principal: Some(name) }, _) => cx.reply(name.to_owned()),
+            _ => cx.fault("no client"),
+        }
+        Ok(())
+    }
+
+    fn evolve(_: &mut Option<()>, _: &str, (): &(), _: At) {}
+}
+
+/// An executor with dead letter 1, which is this command of `client(1)`.
+fn with_failed_command(command: u64) -> Executor {
+    let mut executor = executor_of(Greeter { is_fixed: false }).auto_redrive(vec![Duration::ZERO; 2]);
+    executor.set_time(Timestamp(1));
+    executor.execute_command(pb::CommandCause { principal: "ada".into(), ..client(1) }, &encoded(command));
+    executor
+}
+
+/// The answer that the last step gives to a command.
+fn last_answer(executor: &Executor, id: u8) -> Option<answer::Outcome> {
+    let answers = &executor.draft.steps.last()?.answers;
+    answers.iter().find(|answer| answer.id[..] == [id; 16])?.outcome.clone()
+}
+
+#[test]
+fn automatic_redrive_answers_the_client_once_it_succeeds() {
+    let mut executor = with_failed_command(FAULTY);
+    executor.redrive_due(Timestamp(1)).expect("the first retry is due");
+    assert_eq!(last_answer(&executor, 1), None, "the fault stays the answer");
+
+    executor.service = erase(Arc::new(Greeter { is_fixed: true }));
+    executor.redrive_due(Timestamp(1)).expect("the second retry is due");
+    assert_eq!(last_answer(&executor, 1), Some(answer::Outcome::Reply(checked(&"ada".to_owned()).into())));
+}
+
+#[test]
+fn refusal_of_a_redriven_command_goes_to_its_client() {
+    let mut executor = with_failed_command(REFUSED);
+    executor.service = erase(Arc::new(Greeter { is_fixed: true }));
+    executor.redrive(client(2), 1);
+
+    let refusal = last_answer(&executor, 1);
+    assert!(matches!(&refusal, Some(answer::Outcome::Refusal(why)) if why.name == "no-funds"), "{refusal:?}");
+    assert_eq!(last_answer(&executor, 2), Some(answer::Outcome::Reply(Bytes::new())), "the redrive has succeeded");
+    assert_eq!(executor.state().letters().count(), 0);
+}
+
+#[test]
+fn redrive_does_not_answer_a_key_that_was_used_again() {
+    let mut executor = with_failed_command(FAULTY);
+    let restored = State::decode::<Greeter>(&executor.state().encode(), None).expect("a valid state");
+    executor.replace_state(restored);
+    executor.service = erase(Arc::new(Greeter { is_fixed: true }));
+
+    executor.execute_command(client(1), &encoded(REFUSED));
+    executor.redrive(client(2), 1);
+    assert_eq!((last_answer(&executor, 1), executor.state().letters().count()), (None, 0));
+}
