@@ -5,6 +5,7 @@ mod checkouts;
 mod corrections;
 mod deploys;
 mod engine;
+mod large_aggregates;
 mod log_time;
 mod operators;
 mod projections;

@@ -3,7 +3,7 @@
 use crate::{
     config::{ConfigError, NO_SERVICES, ServiceConfig},
     engine::{
-        host::{Backlog, DeadLetters, ServiceHost, unavailable},
+        host::{Backlog, DeadLetters, ServiceHost, fit_for_peer, unavailable},
         leader::{
             LeaderContext,
             loop_monitor::{LoopMonitor, LoopStatus},
@@ -321,7 +321,10 @@ impl Registry {
             let answer = self.group_mailbox.ask(call).await.map_err(|error| error.to_string())?;
             return Ok(answer.encode_to_vec().into());
         }
-        Ok(self.execute(call).await.encode_to_vec().into())
+
+        let service = call.service.clone();
+        let answer = self.execute(call).await;
+        Ok(fit_for_peer(&service, answer).encode_to_vec().into())
     }
 
     /// Executes a call on this node.

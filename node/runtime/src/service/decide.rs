@@ -102,6 +102,14 @@ impl Reply {
             checked(&reply)
         }))
     }
+
+    /// The outcome that an answer stores. Panics if the rules do, or if the reply cannot be stored.
+    pub(crate) fn encode(self, state: &State, place: &Place) -> pb::answer::Outcome {
+        match self {
+            Reply::Value(encode) => pb::answer::Outcome::Reply(encode(state, place).into()),
+            Reply::Refusal(refusal) => pb::answer::Outcome::Refusal(refusal.0),
+        }
+    }
 }
 
 /// Why an input becomes a dead letter.

@@ -188,6 +188,8 @@ pub trait Service: Contract + Send + Sync + Sized {
     }
 
     /// The reply to a command whose decision has given none, from the state after it. `None`: the default value.
+    ///
+    /// The log does not store an implicit reply of more than 4 KiB. A repeated command then gets one from the current state.
     fn implicit_reply(_head: &Head<'_, Self>, _key: &str) -> Option<Self::Reply> {
         None
     }

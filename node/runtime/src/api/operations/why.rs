@@ -189,7 +189,7 @@ fn results(at: &ServicePartition<'_>, step: &Step) -> Vec<String> {
     let is_own = |answer: &pb::Answer| step.command().is_some_and(|command| command.id == answer.id);
     results.extend(answers.iter().take(MAX_EVENTS).filter_map(|answer| match answer.outcome.as_ref()? {
         Outcome::Refusal(refusal) => Some(format!("refuses: {}", refusal.name)),
-        Outcome::Reply(_) => (!is_own(answer)).then(|| "replies".to_owned()),
+        Outcome::Reply(_) | Outcome::LargeReply(_) => (!is_own(answer)).then(|| "replies".to_owned()),
     }));
     results
 }

@@ -79,7 +79,8 @@ pub struct CommandAnswer<T> {
     pub value: T,
     /// A read that has reached these positions sees the result of the command.
     pub positions: Vec<PartitionOffset>,
-    /// The command was executed earlier, and this is its stored answer.
+    /// The command was executed earlier, and this is its stored answer. An [implicit reply](crate::service::Service::implicit_reply)
+    /// of more than 4 KiB is not stored, but computed from the current state.
     pub replayed: bool,
 }
 
@@ -144,7 +145,7 @@ fn into_result(answer: pb::Answer, replayed: bool) -> Result<CommandAnswer<Bytes
         Some(answer::Outcome::Refusal(refusal)) => {
             Err(CommandError::Refused(CommandAnswer { value: Refusal(refusal), positions, replayed }))
         }
-        None => Err(CommandError::Unknown("the answer has no outcome".into())),
+        Some(answer::Outcome::LargeReply(_)) | None => Err(CommandError::Unknown("the answer has no outcome".into())),
     }
 }
 
@@ -319,6 +320,9 @@ impl Services {
                     }
                 }
                 Outcome::Mismatch(_) => return Err(CommandError::Mismatch),
+                Outcome::TooLarge(why) => {
+                    return Err(CommandError::Unknown(format!("the command was executed, but {why}")));
+                }
                 // Not a final answer, because an earlier attempt may have been executed.
                 Outcome::Busy(_) | Outcome::Quota(_) if search.doubt().is_some() => {}
                 Outcome::Held(_) => break CommandError::Held,

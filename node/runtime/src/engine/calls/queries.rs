@@ -175,6 +175,7 @@ impl Services {
                     let position = pb::Position { topic: service.into(), partition, offset: answer.end };
                     return Ok(QueryResult { position, time: Timestamp(answer.time), value: answer });
                 }
+                Outcome::TooLarge(why) => return Err(LogError::Unavailable(why)),
                 Outcome::Unavailable(reason) | Outcome::Unknown(reason) | Outcome::Busy(reason) => why = reason,
                 _ => why = format!("unexpected answer from node {node}"),
             }

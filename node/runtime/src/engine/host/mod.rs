@@ -12,6 +12,7 @@ mod replicas;
 mod response_size;
 
 pub(crate) use replicas::{Backlog, DeadLetters, ServiceHost};
+pub(crate) use response_size::fit_for_peer;
 
 use corduroy_proto::runtime::{self as pb, service_answer::Outcome};
 

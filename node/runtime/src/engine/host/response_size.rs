@@ -1,9 +1,26 @@
 //! Limits the size of a response. It is sent to another node as one message, and a message that is too large would
 //! close the connection, which all calls share.
-use corduroy_proto::runtime::StoredAggregate;
+use corduroy_proto::runtime::{ServiceAnswer, StoredAggregate, service_answer::Outcome};
+use prost::Message as _;
 
 /// Maximum bytes of aggregates or events, not counting the last one.
 pub(super) const MAX_BYTES: usize = 4 << 20;
+/// Maximum bytes of a whole response. Nodes receive packets of up to 16 MiB, which may begin with some small messages.
+const MAX_MESSAGE_BYTES: usize = 15 << 20;
+
+/// The response of a service for another node, or an error in its place if it is too large.
+pub(crate) fn fit_for_peer(service: &str, answer: ServiceAnswer) -> ServiceAnswer {
+    let bytes = answer.encoded_len();
+    if bytes <= MAX_MESSAGE_BYTES {
+        return answer;
+    }
+
+    let why = format!(
+        "the answer of service {service} has {bytes} bytes, and nodes send each other at most {MAX_MESSAGE_BYTES}: split its largest \
+         aggregates (see docs/operate/limits.md)"
+    );
+    ServiceAnswer { outcome: Some(Outcome::TooLarge(why)) }
+}
 
 /// The aggregates that fit into a response.
 pub(super) struct Fitting {
@@ -31,6 +48,17 @@ pub(super) fn take_fitting(found: &mut impl Iterator<Item = StoredAggregate>, li
 #[cfg(test)]
 mod tests {
     use super::*;
+    use corduroy_proto::runtime::QueryAnswer;
+
+    #[test]
+    fn response_that_would_close_the_connection_becomes_an_error() {
+        let is_replaced = |bytes: usize| {
+            let found = QueryAnswer { partition: vec![0; bytes].into(), ..QueryAnswer::default() };
+            let sent = fit_for_peer("notes", ServiceAnswer { outcome: Some(Outcome::Query(found)) });
+            matches!(sent.outcome, Some(Outcome::TooLarge(why)) if why.contains("service notes"))
+        };
+        assert_eq!([MAX_MESSAGE_BYTES - 100, MAX_MESSAGE_BYTES].map(is_replaced), [false, true]);
+    }
 
     #[test]
     fn response_stops_at_its_size_limit() {

@@ -112,6 +112,8 @@ struct Draft {
     next_letter: u64,
     /// Idempotency keys of the commands in it.
     commands: Vec<CommandId>,
+    /// The answers for which its steps have only markers.
+    large_replies: Vec<pb::Answer>,
 }
 
 /// An input on its way through the rules.
@@ -639,6 +641,11 @@ fn plain_answer(command_id: Option<CommandId>, outcome: Result<(), Refusal>) -> 
         Err(refusal) => answer::Outcome::Refusal(refusal.0),
     };
     Vec::from_iter(command_id.map(|id| pb::Answer { id: id.to_bytes(), outcome: Some(outcome), positions: Vec::new() }))
+}
+
+/// Bytes of the largest aggregate that can be copied to the other replicas after a migration.
+pub(crate) fn largest_aggregate(limits: &Limits) -> u64 {
+    largest_input(limits.batch_bytes / 4)
 }
 
 /// Bytes of the largest input that can be parked or become a dead letter. `quarter` is a quarter of the maximum size of a log entry.

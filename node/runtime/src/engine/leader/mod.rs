@@ -20,19 +20,21 @@
 mod effects;
 pub(crate) mod executor;
 pub(crate) mod loop_monitor;
+mod replies;
 pub(crate) mod sources;
 pub(crate) mod time;
 use self::{
     effects::{Effects, EndedAttempt},
     executor::{Executor, StepResult},
     loop_monitor::{LoopMonitor, LoopReporter, STALL_TIMEOUT},
+    replies::{RepeatedCommand, answer_callers},
     sources::{ReaderContext, SourceEvents, Sources},
     time::{LeaderClock, TimeFloor},
 };
 use crate::{
     config::{ServiceConfig, StateLimits},
     engine::{
-        replica::{CommandStatus, Replica, Waiter, builds::Builds, idempotency::Share, stored_answer},
+        replica::{CommandStatus, Replica, Waiter, builds::Builds, idempotency::Share},
         start::ReadPage,
     },
     service::{CommandId, EffectFunctions, Place, Start, state::State},
@@ -246,6 +248,8 @@ struct BatchResult {
     /// Its first offset according to the leader state.
     expected_base: u64,
     commands: Vec<CommandId>,
+    /// The replies for which it has only markers.
+    large_replies: Vec<pb::Answer>,
     outcome: Result<WriteOutcome, LogError>,
 }
 
@@ -392,10 +396,8 @@ impl Leader<'_> {
         drop((self.reporter, self.timers, self.sources));
 
         while !self.in_flight.is_empty() {
-            let BatchResult { commands, outcome, .. } = next_result(&mut self.in_flight).await;
-            if let Some(answer) = failure_answer(&outcome) {
-                self.replica.refuse(&commands, &answer);
-            }
+            let result = next_result(&mut self.in_flight).await;
+            answer_callers(self.replica, &result);
         }
     }
 
@@ -702,13 +704,11 @@ impl Leader<'_> {
                 return StepResult::Added;
             }
             CommandStatus::Answered(index, waiter) => {
-                // Use the applied offset, not the end of the leader state: batches in flight may be lost, and reads
-                // would wait for an offset that never comes.
+                let replica = Arc::clone(self.replica);
                 let partition = self.partition.clone();
-                let end = self.replica.with_state(State::end);
+                let repeated = RepeatedCommand { replica, partition, place: executor.place.clone(), id, index };
                 drop(world::spawn(async move {
-                    let answer = stored_answer(partition.effects(index).await, &id, end);
-                    waiter.send(answer).ok();
+                    waiter.send(repeated.answer().await).ok();
                 }));
                 return StepResult::Added;
             }
@@ -748,6 +748,7 @@ impl Leader<'_> {
     async fn propose(&mut self, executor: &mut Executor) -> Result<(), TermEnd> {
         assert!(self.in_flight.len() < MAX_IN_FLIGHT, "{} batches are in flight already", self.in_flight.len());
 
+        let large_replies = executor.take_large_replies();
         let (batch, commands) = match self.is_paused {
             false => executor.seal(self.sources.take_ranges()),
             true => executor.seal(BTreeMap::new()),
@@ -757,7 +758,8 @@ impl Leader<'_> {
         match self.writer.write(batch).await {
             Ok(outcome) => {
                 self.in_flight.push_back(maybe_done(
-                    async move { BatchResult { expected_base, commands, outcome: outcome.await } }.boxed(),
+                    async move { BatchResult { expected_base, commands, large_replies, outcome: outcome.await } }
+                        .boxed(),
                 ));
                 Ok(())
             }
@@ -775,11 +777,9 @@ impl Leader<'_> {
 
     /// Handles the outcome of the oldest batch in flight. Any outcome but the expected one ends the term for this leader.
     fn handle_result(&mut self, executor: &mut Executor, result: BatchResult) -> Result<(), TermEnd> {
-        let BatchResult { expected_base, commands, outcome } = result;
-        if let Some(answer) = failure_answer(&outcome) {
-            self.replica.refuse(&commands, &answer);
-        }
+        answer_callers(self.replica, &result);
 
+        let BatchResult { expected_base, commands, outcome, .. } = result;
         match outcome {
             Ok(WriteOutcome::Accepted { base, .. }) if base == expected_base => {
                 executor.remove_applied(&commands);

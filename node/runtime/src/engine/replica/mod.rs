@@ -147,6 +147,14 @@ impl<M> Replica<M> {
         }
     }
 
+    /// Gives the callers of an applied command a reply that the log does not store. `end` is the offset after its batch.
+    pub(crate) fn reply(&self, answer: &pb::Answer, end: u64) {
+        let waiters = CommandId::from_bytes(&answer.id).and_then(|id| self.lock().waiting.remove(&id));
+        for waiter in waiters.into_iter().flatten() {
+            waiter.send(with_position(answer.clone(), false, end)).ok();
+        }
+    }
+
     /// Sends a message to the leader. Returns it if this node does not lead.
     pub(crate) fn send(&self, message: M) -> Result<(), M> {
         match &self.lock().mailbox {
@@ -342,10 +350,11 @@ impl<M> Inner<M> {
         }
     }
 
-    /// The callers that wait for the answers in an applied entry.
+    /// The callers that wait for the answers in an applied entry. Those of large replies wait for [`Replica::reply`].
     fn release(&mut self, effects: pb::Effects) -> Vec<(Waiter, pb::ServiceAnswer)> {
         let mut released = Vec::new();
-        for answer in effects.steps.into_iter().flat_map(|step| step.answers) {
+        let is_stored = |answer: &pb::Answer| !matches!(answer.outcome, Some(pb::answer::Outcome::LargeReply(_)));
+        for answer in effects.steps.into_iter().flat_map(|step| step.answers).filter(is_stored) {
             let waiters = CommandId::from_bytes(&answer.id).and_then(|id| self.waiting.remove(&id)).unwrap_or_default();
             released.extend(
                 waiters.into_iter().map(|waiter| (waiter, with_position(answer.clone(), false, self.state.end()))),
