@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     engine::{leader::LeaderMessage, replica::Replica},
-    service::state::State,
+    service::state::{State, aggregates::AggregateSize},
 };
 use bytes::Bytes;
 use corduroy_log::{Consistency, Log, LogError, PartitionId};
@@ -29,6 +29,11 @@ impl ServiceHost {
             Ok(answer) => pb::ServiceAnswer { outcome: Some(Outcome::Query(answer)) },
             Err(error) => unavailable(self.describe_stop(partition).unwrap_or_else(|| error.to_string())),
         }
+    }
+
+    /// The largest aggregate that the replica on this node has written lately.
+    pub(crate) fn largest_aggregate(&self, partition: u32) -> Option<AggregateSize> {
+        self.local_replica(partition)?.replica.with_state(State::largest_aggregate)
     }
 
     async fn find_answer(&self, partition: u32, call: pb::QueryCall) -> Result<pb::QueryAnswer, LogError> {

@@ -644,7 +644,7 @@ fn plain_answer(command_id: Option<CommandId>, outcome: Result<(), Refusal>) -> 
 }
 
 /// Bytes of the largest aggregate that can be copied to the other replicas after a migration.
-pub(crate) fn largest_aggregate(limits: &Limits) -> u64 {
+pub(crate) fn aggregate_limit(limits: &Limits) -> u64 {
     largest_input(limits.batch_bytes / 4)
 }
 

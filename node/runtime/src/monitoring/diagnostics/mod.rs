@@ -17,7 +17,7 @@ use self::{
     history::History,
 };
 use crate::{
-    engine::{calls::Services, registry::Registry},
+    engine::{calls::Services, leader::executor::aggregate_limit, registry::Registry},
     groups,
     telemetry::catalog::COMMAND_SECONDS,
 };
@@ -27,6 +27,7 @@ use corduroy_log::{
 };
 use corduroy_proto::v1;
 use std::{
+    cmp::Reverse,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -34,8 +35,10 @@ use std::{
 /// A table with a size limit (such as that of cursors, idempotency keys or groups) is reported once it is this full. The value is
 /// below three quarters, which is all that one consumer can use of the table of groups.
 const NEAR_LIMIT: f64 = 0.7;
-/// Tables that are reported, at most.
+/// Tables that are reported, at most. The same holds for large aggregates.
 const MAX_NEAR_LIMITS: usize = 100;
+/// Bytes of the key of an aggregate that are reported.
+const MAX_KEY: usize = 200;
 
 /// What a node remembers between two requests for diagnostics.
 #[derive(Default)]
@@ -88,6 +91,7 @@ impl Observations {
             stopped_services: log.stopped_services(),
             waiting_builds: log.waiting_builds().into_iter().collect(),
             partition_mismatches: partition_mismatches(log, &services.registry),
+            large_aggregates: large_aggregates(log, &services.registry),
             ..v1::NodeDiagnostics::default()
         }
     }
@@ -121,6 +125,24 @@ fn near_limits(log: &Log, registry: &Registry) -> Vec<v1::NearLimit> {
 
 fn share(used: u64, limit: u64) -> f64 {
     used as f64 / limit as f64
+}
+
+/// The aggregates on this node that have more than a quarter of their limit, the largest first. That leaves time to split them.
+fn large_aggregates(log: &Log, registry: &Registry) -> Vec<v1::LargeAggregate> {
+    let limit = aggregate_limit(log.limits());
+    let mut large = Vec::new();
+    for partition in log.partitions() {
+        let info = partition.info();
+        let largest = registry.host(&info.topic).and_then(|host| host.largest_aggregate(info.partition));
+        if let Some(found) = largest.filter(|found| found.bytes > limit / 4) {
+            let key = found.key[..found.key.floor_char_boundary(MAX_KEY)].to_owned();
+            large.push(v1::LargeAggregate { service: info.topic, key, bytes: found.bytes, limit });
+        }
+    }
+
+    large.sort_by_key(|aggregate| Reverse(aggregate.bytes));
+    large.truncate(MAX_NEAR_LIMITS);
+    large
 }
 
 fn partition_mismatches(log: &Log, registry: &Registry) -> Vec<v1::PartitionMismatch> {

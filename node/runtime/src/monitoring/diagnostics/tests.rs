@@ -55,3 +55,21 @@ fn changed_number_of_partitions_is_a_warning_and_the_node_starts() {
         assert_eq!(warnings(&cluster).await, [expected]);
     });
 }
+
+#[test]
+fn large_aggregate_is_a_warning_until_it_shrinks() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = sim.cluster(3, |node| node.service(Notes)).await;
+        let warnings_at = async |length: u32| {
+            cluster.command::<Notes>("diary", &length).await.expect("the service runs");
+            cluster.command::<Notes>("short", &1).await.expect("the service runs");
+            sim.sleep(Duration::from_secs(1)).await;
+            warnings(&cluster).await
+        };
+
+        assert_eq!(warnings_at(700_000).await, [""; 0]);
+        let expected = r#"the aggregate "diary" of service notes has 800.0 kB, and its limit is 3.1 MB"#;
+        assert_eq!(warnings_at(800_000).await, [expected]);
+        assert_eq!(warnings_at(10).await, [""; 0]);
+    });
+}

@@ -41,6 +41,8 @@ pub struct Diagnostics {
     pub near_limits: Vec<NearLimit>,
     /// The services for which a node declares another number of partitions than their topics have, by name.
     pub partition_mismatches: Vec<PartitionMismatch>,
+    /// The aggregates that have more than a quarter of their limit, the largest first: about one for each partition.
+    pub large_aggregates: Vec<LargeAggregate>,
     /// The metrics and the settings of each node, if they were requested.
     #[serde(skip)]
     pub details: BTreeMap<u64, (String, String)>,
@@ -93,6 +95,19 @@ pub struct PartitionMismatch {
     pub declared: u32,
     /// The number that the topic has.
     pub actual: u32,
+}
+
+/// An aggregate that approaches its limit.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct LargeAggregate {
+    /// Name of its service.
+    pub service: String,
+    /// The first 200 bytes of its key.
+    pub key: String,
+    /// Size of its encoded state.
+    pub bytes: u64,
+    /// The size above which a migration cannot copy it to the other replicas.
+    pub limit: u64,
 }
 
 /// A restored cluster that waits for `cluster resume`.
@@ -292,6 +307,7 @@ impl Diagnostics {
             backups: merge_backups(&answers, now),
             elections: merge_elections(&answers),
             partition_mismatches: merge_partition_mismatches(&answers),
+            large_aggregates: merge_large_aggregates(&answers),
             ..Diagnostics::default()
         };
 
@@ -353,6 +369,20 @@ fn merge_partition_mismatches(answers: &[v1::NodeDiagnostics]) -> Vec<PartitionM
         mismatches.insert(PartitionMismatch { service, declared, actual });
     }
     mismatches.into_iter().collect()
+}
+
+/// One report of each large aggregate, which all its replicas know.
+fn merge_large_aggregates(answers: &[v1::NodeDiagnostics]) -> Vec<LargeAggregate> {
+    let mut large = Vec::new();
+    for reported in answers.iter().flat_map(|answer| &answer.large_aggregates) {
+        let v1::LargeAggregate { service, key, bytes, limit } = reported.clone();
+        large.push(LargeAggregate { service, key, bytes, limit });
+    }
+
+    let mut seen = BTreeSet::new();
+    large.sort_by_key(|aggregate| Reverse(aggregate.bytes));
+    large.retain(|aggregate| seen.insert((aggregate.service.clone(), aggregate.key.clone())));
+    large
 }
 
 /// Sums up the work of each service. `None`: no node is held.

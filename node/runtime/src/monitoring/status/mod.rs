@@ -6,8 +6,8 @@ mod warnings;
 pub(crate) use self::diagnostics::backup_state;
 pub use self::{
     diagnostics::{
-        Backup, BrokenLink, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit,
-        PartitionMismatch, StageLatency, StoppedService, TopicUsage,
+        Backup, BrokenLink, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, LargeAggregate,
+        NearLimit, PartitionMismatch, StageLatency, StoppedService, TopicUsage,
     },
     warnings::{Finding, show_seconds, show_size},
 };

@@ -3,8 +3,8 @@
 //!
 //! The limits are those of the alert rules in `deploy/monitoring/alerts.yaml`.
 use super::{
-    BrokenLink, Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, NearLimit, PartitionMismatch, StageLatency,
-    StoppedService, TopicUsage,
+    BrokenLink, Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, LargeAggregate, NearLimit,
+    PartitionMismatch, StageLatency, StoppedService, TopicUsage,
 };
 use corduroy_log::telemetry::ElectionReason;
 use serde::Serialize;
@@ -19,7 +19,7 @@ const MIN_DISK_TIME: u64 = 7 * DAY;
 const MAX_BACKUP_AGE: u64 = DAY + 7200;
 /// Consumers that are named, at most.
 const MAX_CONSUMERS: usize = 5;
-/// Nearly full tables that are named, at most.
+/// Nearly full tables that are named, at most. The same holds for large aggregates.
 const MAX_TABLES: usize = 10;
 
 /// Something that is wrong, and what helps.
@@ -73,6 +73,7 @@ impl Diagnostics {
             self.late_consumers(),
             self.filling_disks(),
             self.filling_tables(),
+            self.large_aggregates.iter().take(MAX_TABLES).map(report_large_aggregate).collect(),
             self.partition_mismatches.iter().map(report_partition_mismatch).collect(),
             self.old_backup(),
             self.failed_leaders(),
@@ -223,6 +224,17 @@ fn report_held_work(HeldWork { service, effects, timers, events }: &HeldWork) ->
 fn report_held_deletion(topic: &str, records: u64) -> Finding {
     let advice = format!("to keep them, run `corduroy topics alter {topic} --retain all` first");
     Finding::new(format!("once it is resumed, topic {topic} loses {}", counted(records, "expired record")), &advice)
+}
+
+fn report_large_aggregate(LargeAggregate { service, key, bytes, limit }: &LargeAggregate) -> Finding {
+    Finding::new(
+        format!(
+            "the aggregate {key:?} of service {service} has {}, and its limit is {}",
+            show_size(*bytes),
+            show_size(*limit)
+        ),
+        "split its state over several keys, or raise limits.batch. docs/operate/limits.md says what happens at the limit",
+    )
 }
 
 fn report_partition_mismatch(PartitionMismatch { service, declared, actual }: &PartitionMismatch) -> Finding {

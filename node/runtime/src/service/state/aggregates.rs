@@ -34,6 +34,16 @@ pub(crate) struct Aggregates {
     sum: u64,
     /// The sum of [`size_of_row`] of all rows.
     bytes: u64,
+    /// The largest aggregate that was written or restored into memory. If it shrinks, the next larger write takes its place.
+    largest: Option<AggregateSize>,
+}
+
+/// The size of one aggregate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AggregateSize {
+    pub key: Arc<str>,
+    /// Of its encoded state. 0: it was deleted.
+    pub bytes: u64,
 }
 
 /// A checkpoint that writes no new table carries the changes since the last table. They may reach an eighth of the table's size,
@@ -144,6 +154,7 @@ impl Aggregates {
     pub(crate) fn restore_row(&mut self, key: &str, value: Option<&[u8]>) -> bool {
         let is_new = self.recent.get(key).is_none();
         self.recent.set(key.into(), value.map(Into::into));
+        self.track_size(key, value.map_or(0, <[u8]>::len));
         is_new
     }
 
@@ -167,6 +178,7 @@ impl Aggregates {
             self.sum = self.sum.wrapping_add(hash_of(key, after));
             self.bytes = self.bytes.saturating_add(size_of_row(key, after));
         }
+        self.track_size(key, after.as_ref().map_or(0, Vec::len));
 
         if after.is_none() && self.table.is_none() && self.frozen.rows.is_empty() {
             // No lower layer has a row that must be hidden.
@@ -176,6 +188,20 @@ impl Aggregates {
         } else if after.is_some() || before.is_some() {
             self.recent.set(key.into(), after.map(Into::into));
         }
+    }
+
+    fn track_size(&mut self, key: &str, bytes: usize) {
+        let bytes = bytes as u64;
+        match &mut self.largest {
+            Some(largest) if &*largest.key == key => largest.bytes = bytes,
+            Some(largest) if largest.bytes >= bytes => {}
+            other => *other = Some(AggregateSize { key: key.into(), bytes }),
+        }
+    }
+
+    /// The largest aggregate that this replica has written lately. Replicas may know different ones.
+    pub(crate) fn largest(&self) -> Option<&AggregateSize> {
+        self.largest.as_ref()
     }
 
     /// All aggregates from a key on, sorted.

@@ -4,7 +4,7 @@
 //!
 //! This file treats aggregates as bytes, so it is compiled once. `typed` has the methods that need the types of a service, and
 //! `migration` those for states of other builds.
-use self::aggregates::{Aggregates, OtherRows, Row, hash_of};
+use self::aggregates::{AggregateSize, Aggregates, OtherRows, Row, hash_of};
 use super::{CodecError, Storable, encoded};
 use bytes::Bytes;
 use corduroy_log::{Table, TableImage, Timestamp};
@@ -303,6 +303,11 @@ impl State {
     #[cfg(feature = "testing")]
     pub(crate) fn bytes_in_memory(&self) -> u64 {
         self.aggregates.bytes_in_memory()
+    }
+
+    /// See [`Aggregates::largest`]. It is no part of the hash.
+    pub(crate) fn largest_aggregate(&self) -> Option<AggregateSize> {
+        self.aggregates.largest().cloned()
     }
 
     /// The checkpoint's table: the sorted file with the aggregates that have not changed lately.
