@@ -101,13 +101,18 @@ impl Controller {
             candidates(&wanted, &nodes, &map.nodes)?;
         }
 
-        self.alter(name, replication, None).await
+        self.alter(name, replication, None, None).await
     }
 
     /// Changes which records a topic keeps. Returns when this node has applied it.
     pub(crate) async fn set_retention(&self, name: &str, retention: Retention) -> Result<Topic, LogError> {
         check_retention(retention)?;
-        self.alter(name, 0, Some(retention.into())).await
+        self.alter(name, 0, Some(retention.into()), None).await
+    }
+
+    /// Pauses or resumes the service of a topic. Returns when this node has applied it.
+    pub(crate) async fn set_paused(&self, name: &str, is_paused: bool) -> Result<(), LogError> {
+        self.alter(name, 0, None, Some(is_paused)).await.map(drop)
     }
 
     fn topic_id(&self, name: &str) -> Result<u32, LogError> {
@@ -115,22 +120,30 @@ impl Controller {
         id.ok_or_else(|| self.missing_topic(name))
     }
 
-    /// Changes the settings of a topic. A `replication` of 0 and a `retention` of `None` keep the current values.
+    /// Changes the settings of a topic. A `replication` of 0, and `None`, keep the current values.
     ///
     /// A request that was delayed does not undo a later one: its sender may have given up, and gone on at another node.
-    async fn alter(&self, name: &str, replication: u32, retention: Option<pb::Retention>) -> Result<Topic, LogError> {
+    async fn alter(
+        &self,
+        name: &str,
+        replication: u32,
+        retention: Option<pb::Retention>,
+        is_paused: Option<bool>,
+    ) -> Result<Topic, LogError> {
         let began = Instant::now();
         let topic_id = self.topic_id(name)?;
         loop {
             let alterations = self.map.get().topics.get(name).map(|plan| plan.alterations);
-            let altered = pb::TopicAltered { name: name.into(), topic_id, replication, retention, alterations };
+            let altered =
+                pb::TopicAltered { name: name.into(), topic_id, replication, retention, alterations, is_paused };
             self.propose(Event::TopicAltered(altered)).await?;
 
             let map = self.map.get();
             let plan = map.topics.get(name).filter(|plan| plan.id == topic_id);
             let plan = plan.ok_or_else(|| LogError::UnknownTopic(name.into()))?;
             let has_retention = retention.is_none_or(|wanted| plan.retention == wanted.into());
-            if has_retention && [0, plan.replication].contains(&replication) {
+            let has_pause = is_paused.is_none_or(|wanted| plan.is_paused == wanted);
+            if has_retention && has_pause && [0, plan.replication].contains(&replication) {
                 return Ok(topic(&map, name, plan));
             }
             if began.elapsed() > LOOKUP_TIME {
@@ -161,7 +174,7 @@ impl Controller {
     }
 
     /// Makes sure that the map has all earlier changes. Fails after `LOOKUP_TIME`, instead of waiting for a broken link to heal.
-    async fn refresh_map_in_time(&self) -> Result<(), LogError> {
+    pub(crate) async fn refresh_map_in_time(&self) -> Result<(), LogError> {
         let late = || LogError::Unavailable(format!("no answer within {LOOKUP_TIME:?}"));
         let refreshed = world::timeout(LOOKUP_TIME, Box::pin(self.refresh_map())).await;
         refreshed.unwrap_or_else(|_| Err(late())).map_err(add_likely_cause)

@@ -322,8 +322,8 @@ impl HttpClient {
                     }
                     continue;
                 }
-                // A restored cluster executes no commands until an operator resumes it, so a retry cannot help.
-                Ok(response) if response.problem() == "cluster-held" => {
+                // A restored cluster or a paused service executes no commands until an operator resumes it, so a retry cannot help.
+                Ok(response) if matches!(response.problem(), "cluster-held" | "service-paused") => {
                     return Ok(HttpResponse { retries: attempt, ..response });
                 }
                 Ok(response) => match effect_to_retry(response.status, error.effect) {

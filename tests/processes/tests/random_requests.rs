@@ -142,6 +142,8 @@ async fn random_requests_get_only_documented_errors() {
     let all: Vec<(String, String)> = document["paths"].as_object().unwrap().iter().flat_map(methods).collect();
     let routes: Vec<Route<'_>> = all
         .iter()
+        // A paused service would refuse all later requests.
+        .filter(|(_, path)| path != "/_corduroy/services/{name}/pause")
         .map(|(method, path)| Route {
             method: method.clone(),
             path,

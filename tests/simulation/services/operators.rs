@@ -1,17 +1,20 @@
 //! What operators do with a service whose rules fail, and what its clients see then.
-use corduroy_log::Config;
+use corduroy_log::{Config, NewRecord, NewTopic, backup::RestoreSource, testing::SimCluster};
 use corduroy_proto::runtime::{self as pb, query_call::What};
 use corduroy_runtime::{
     Registry,
     calls::{CommandError, CommandOptions, Services},
-    service::{At, CommandId, Consistency, Contract as _, Decide, Head, Input, Refusal, Service, contract},
+    service::{
+        At, CommandId, Consistency, Contract as _, Decide, Effect, Head, Input, Job, Refusal, Service, Sources,
+        contract,
+    },
     testing::{ServiceSim, SimServices},
 };
 use serde::{Deserialize, Serialize};
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -25,6 +28,23 @@ const KEY: &str = "ada";
 struct Probe {
     /// The rules fail.
     is_broken: AtomicBool,
+    /// The receiver of [`Fetch`] answers.
+    is_reachable: AtomicBool,
+    /// Number of calls of `decide`, of the function of the source, and of that of the effect.
+    calls: AtomicU64,
+}
+
+/// Fetches an amount to add.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Fetch(u64);
+
+impl Effect for Fetch {
+    const NAME: &str = "fetch";
+    type Service = Sums;
+
+    fn id(&self) -> String {
+        self.0.to_string()
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,6 +53,8 @@ enum Command {
     /// Adds after ten seconds, and replies then.
     AddLater(u64),
     Finish(u64, Option<CommandId>),
+    AddByTimer(u64),
+    AddByEffect(u64),
 }
 
 /// Adds up numbers, and replies with the sum.
@@ -44,6 +66,7 @@ impl Service for Sums {
     type Partition = ();
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        self.0.calls.fetch_add(1, Relaxed);
         let sum = head.get(input.key).unwrap_or_default();
         match *input.command {
             _ if self.0.is_broken.load(Relaxed) => cx.fault("a defect"),
@@ -55,6 +78,8 @@ impl Service for Sums {
                 let client = cx.defer();
                 cx.timer("later").after(10 * SECOND, Command::Finish(amount, client));
             }
+            Command::AddByTimer(amount) => cx.timer(amount.to_string()).after(10 * SECOND, Command::Add(amount)),
+            Command::AddByEffect(amount) => cx.effect(Fetch(amount)),
             Command::Finish(amount, client) => {
                 cx.emit(amount);
                 if let Some(client) = client {
@@ -68,6 +93,14 @@ impl Service for Sums {
     fn evolve(sum: &mut Option<u64>, _: &str, amount: &u64, _: At) {
         *sum = Some(sum.unwrap_or_default() + amount);
     }
+
+    fn sources(&self, on: &mut Sources<Self>) {
+        let probe = self.0.clone();
+        on.topic::<u64>("amounts", move |amount, to| {
+            probe.calls.fetch_add(1, Relaxed);
+            to.send(KEY, Command::Add(amount.data));
+        });
+    }
 }
 
 /// Three nodes that run [`Sums`].
@@ -80,9 +113,35 @@ impl Cluster {
     async fn start(sim: &ServiceSim) -> Self {
         let probe = Arc::<Probe>::default();
         let shared = probe.clone();
-        let services = move |node: Registry| node.service(Sums(shared.clone()));
+        let services = move |node: Registry| {
+            let probe = shared.clone();
+            let fetch = async move |job: Job<Fetch>| {
+                probe.calls.fetch_add(1, Relaxed);
+                if probe.is_reachable.load(Relaxed) { Ok(Command::Add(job.data.0)) } else { Err("no answer".into()) }
+            };
+            node.service(Sums(shared.clone())).effect(fetch)
+        };
         let checkpoints = |config: &mut Config| config.timing.checkpoint_interval = 2 * SECOND;
-        Cluster { nodes: sim.cluster_with(3, services, checkpoints).await, probe }
+
+        let nodes = sim.cluster_with(3, services, checkpoints).await;
+        nodes.logs().create_topic(NewTopic::new("amounts", 1)).await.unwrap();
+        Cluster { nodes, probe }
+    }
+
+    async fn append(&self, amounts: &[u64]) {
+        let records = amounts.iter().map(|amount| NewRecord::new(amount.to_string())).collect();
+        self.nodes.logs().append("amounts", 0, records).await.unwrap();
+    }
+
+    async fn set_paused(&self, is_paused: bool) {
+        self.operate(move |services, _| async move {
+            services.log().unwrap().set_paused(Sums::NAME, is_paused).await.unwrap();
+        })
+        .await;
+    }
+
+    async fn send(&self, command: Command) -> Result<u64, CommandError> {
+        self.send_as(self.nodes.id(), command).await
     }
 
     /// Runs a request of an operator at node 1.
@@ -152,7 +211,7 @@ fn redriven_command_answers_its_key_with_its_result() {
         // So many keys that a checkpoint writes them to its table.
         cluster.probe.is_broken.store(false, Relaxed);
         for _ in 0..40 {
-            cluster.send_as(cluster.nodes.id(), Command::Add(1)).await.unwrap();
+            cluster.send(Command::Add(1)).await.unwrap();
         }
         sim.sleep(5 * SECOND).await;
 
@@ -179,5 +238,82 @@ fn redriven_command_can_defer_its_reply() {
         cluster.redrive(1).await.unwrap();
         sim.sleep(11 * SECOND).await;
         assert_eq!(cluster.send_as(failed, Command::AddLater(5)).await, Ok(5));
+    });
+}
+
+#[test]
+fn paused_service_calls_no_rules_until_it_is_resumed() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = Cluster::start(sim).await;
+        cluster.probe.is_broken.store(true, Relaxed);
+        assert_refused(cluster.send(Command::Add(7)).await, "fault");
+        cluster.probe.is_broken.store(false, Relaxed);
+        for command in [Command::Add(1), Command::AddByTimer(10), Command::AddByEffect(100)] {
+            cluster.send(command).await.unwrap();
+        }
+
+        cluster.set_paused(true).await;
+        sim.sleep(SECOND).await;
+        let calls = cluster.probe.calls.load(Relaxed);
+        cluster.probe.is_reachable.store(true, Relaxed);
+        cluster.append(&[1000]).await;
+        sim.sleep(20 * SECOND).await;
+
+        let paused = CommandError::Paused("sums".into());
+        assert_eq!(cluster.send(Command::Add(7)).await, Err(paused.clone()));
+        assert_eq!(cluster.redrive(1).await, Err(paused));
+        let discarded = cluster.operate(|services, options| async move {
+            services.discard(Sums::NAME, 0, 1, "a test", &options).await.map(drop)
+        });
+        assert_eq!(discarded.await, Ok(()));
+
+        cluster.restart_all().await;
+        sim.sleep(10 * SECOND).await;
+        assert_eq!((cluster.sum().await, cluster.probe.calls.load(Relaxed)), (1, calls));
+        for node in 1..=3 {
+            let loops = cluster.nodes.on(node, async |services: Services| services.loops().status()).await.unwrap();
+            assert!(loops.iter().all(|status| status.ok != Some(false)), "node {node} is not ready: {loops:?}");
+        }
+
+        cluster.set_paused(false).await;
+        cluster.send(Command::Add(10_000)).await.unwrap();
+        cluster.nodes.rest().await;
+        assert_eq!(cluster.sum().await, 11_111);
+    });
+}
+
+/// The nodes may not have stored yet that the pause is committed. The timer is due when they start again.
+#[test]
+fn pause_holds_if_all_nodes_crash_right_after_it() {
+    for seed in 0..4 {
+        ServiceSim::seed(seed).run(async |sim| {
+            let cluster = Cluster::start(sim).await;
+            cluster.send(Command::AddByTimer(10)).await.unwrap();
+            cluster.set_paused(true).await;
+            (1..=3).for_each(|node| cluster.nodes.power_cut(node));
+            sim.sleep(20 * SECOND).await;
+
+            for node in 1..=3 {
+                cluster.nodes.restart(node).await;
+            }
+            sim.sleep(10 * SECOND).await;
+            assert_eq!(cluster.sum().await, 0, "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn pause_survives_a_restore() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = Cluster::start(sim).await;
+        cluster.set_paused(true).await;
+        let Cluster { nodes: old, probe } = cluster;
+        old.logs().back_up(9).await.unwrap();
+        (1..=3).for_each(|node| old.kill(node));
+
+        let restored = old.logs().restore(9, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
+        let new = Cluster { nodes: old.start_restored(restored.unwrap().cluster).await, probe };
+        new.nodes.logs().resume_cluster().await;
+        assert_eq!(new.send(Command::Add(1)).await, Err(CommandError::Paused("sums".into())));
     });
 }

@@ -27,6 +27,8 @@ pub(crate) struct TopicPlan {
     /// If set, only nodes that run this service get replicas.
     pub service: Option<String>,
     pub retention: Retention,
+    /// An operator has paused its service.
+    pub is_paused: bool,
     /// How often its settings were altered.
     pub alterations: u64,
     pub partitions: Vec<PartitionPlan>,
@@ -42,6 +44,7 @@ impl TopicPlan {
             key_index: created.key_index,
             service: Some(created.service).filter(|service| !service.is_empty()),
             retention: created.retention.unwrap_or_default().into(),
+            is_paused: false,
             alterations: 0,
             partitions: created.partitions.into_iter().map(|placed| PartitionPlan::new(placed.replicas)).collect(),
         }
@@ -56,7 +59,11 @@ impl TopicPlan {
     pub(super) fn restore(state: pb::TopicState) -> Option<(String, Self)> {
         let created = state.created?;
         let name = created.name.clone();
-        let mut topic = TopicPlan { alterations: state.alterations, ..TopicPlan::new(state.id, created) };
+        let mut topic = TopicPlan {
+            is_paused: state.is_paused,
+            alterations: state.alterations,
+            ..TopicPlan::new(state.id, created)
+        };
 
         for (partition, state) in topic.partitions.iter_mut().zip(state.partitions) {
             partition.restore(state);
@@ -77,7 +84,13 @@ impl TopicPlan {
         };
 
         let partitions = self.partitions.iter().map(PartitionPlan::state).collect();
-        pb::TopicState { id: self.id, created: Some(created), partitions, alterations: self.alterations }
+        pb::TopicState {
+            id: self.id,
+            created: Some(created),
+            partitions,
+            alterations: self.alterations,
+            is_paused: self.is_paused,
+        }
     }
 }
 

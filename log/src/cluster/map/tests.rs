@@ -245,6 +245,26 @@ fn replication_of_topic_is_altered() {
 }
 
 #[test]
+fn pause_is_in_checkpoints_and_a_late_one_cannot_undo_a_resume() {
+    let topic_id = map_after([]).topics["order"].id;
+    let altered = |is_paused, seen| {
+        let name = "order".into();
+        Event::TopicAltered(pb::TopicAltered {
+            name,
+            topic_id,
+            is_paused,
+            alterations: Some(seen),
+            ..Default::default()
+        })
+    };
+
+    let paused = map_after([altered(Some(true), 0), altered(None, 1)]);
+    assert!(Map::from(pb::ClusterState::from(&paused)).topics["order"].is_paused);
+    let resumed = map_after([altered(Some(true), 0), altered(Some(false), 1), altered(Some(true), 0)]);
+    assert!(!resumed.topics["order"].is_paused);
+}
+
+#[test]
 fn replaced_node_does_not_hold_back_versions() {
     let newcomer =
         pb::NodeRegistered { incarnation: Bytes::from_static(b"four"), protocol: FIRST + 2, ..Default::default() };

@@ -25,6 +25,7 @@ mod node;
 mod read;
 mod rehearse;
 mod restore;
+mod services;
 mod status;
 mod timers;
 mod topics;
@@ -112,6 +113,7 @@ pub(crate) fn builtin() -> Vec<Subcommand> {
         Subcommand::new(LOG, "groups", |args, _, format| groups::run(args, format)),
         Subcommand::new(LOG, "dump", |args, app, format| dump::run(&args, app, format)),
         Subcommand::new(OPERATIONS, "inspect", |args, _, format| inspect::run(&args, format)),
+        Subcommand::new(OPERATIONS, "services", |args: Requests<services::Command>, _, format| args.run(format)),
         Subcommand::new(OPERATIONS, "dead-letters", |args: Requests<dead_letters::Command>, _, format| {
             args.run(format)
         }),

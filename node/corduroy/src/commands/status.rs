@@ -24,7 +24,8 @@ const MAX_REASONS: usize = 5;
 ///
 /// It is healthy if every node is ready and has disk space, every partition has a leader, and no service has stopped. Warnings are about links that are broken or slow, slow disks,
 /// consumers that are five minutes behind, disks that will be full within a week, a backup that is older than a day, and leaders that have
-/// failed in the last hour. One reachable node is enough.
+/// failed in the last hour. Others name services that are paused, have a large aggregate, or declare another number of partitions than they
+/// have. One reachable node is enough.
 ///
 /// A restored cluster is held. Then the warnings say what `corduroy cluster resume` would start.
 #[derive(Debug, clap::Args)]

@@ -7,6 +7,7 @@ use crate::{
         leader::{
             LeaderContext,
             loop_monitor::{LoopMonitor, LoopStatus},
+            pause::PauseFlag,
             time::TimeFloor,
         },
         replica::{
@@ -360,6 +361,7 @@ impl Registry {
                 max_age: self.max_ages.get(host.name()).copied(),
                 time_floor: self.time_floor.clone(),
                 effects: self.effects.clone(),
+                pause: PauseFlag::new(log, host.name()),
                 node: node.clone(),
                 read_page: read_page.clone(),
             }));

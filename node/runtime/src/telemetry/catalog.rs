@@ -1,6 +1,6 @@
 //! The metrics of a node, beside those of its log.
 corduroy_log::declare_metrics! {
-    /// Commands that this node has sent: `ok`, `refused` by the service, `mismatch`, `busy`, `full`, `quota`, `held`, `no-quorum` or `unknown`.
+    /// Commands that this node has sent: `ok`, `refused` by the service, `mismatch`, `busy`, `full`, `quota`, `held`, `paused`, `no-quorum` or `unknown`.
     COMMANDS: Counter "corduroy_commands_total" [service, outcome];
     /// From sending such a command to its answer, with all retries.
     COMMAND_SECONDS: Histogram "corduroy_command_seconds" [service];

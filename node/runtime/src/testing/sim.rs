@@ -446,7 +446,13 @@ impl SimServices {
 
             match answer {
                 Some(
-                    answer @ (Ok(_) | Err(CommandError::Refused(_) | CommandError::Mismatch | CommandError::Held)),
+                    answer @ (Ok(_)
+                    | Err(
+                        CommandError::Refused(_)
+                        | CommandError::Mismatch
+                        | CommandError::Held
+                        | CommandError::Paused(_),
+                    )),
                 ) => return answer,
                 Some(Err(error)) if sim.elapsed() >= deadline => return Err(error),
                 None if sim.elapsed() >= deadline => return Err(CommandError::Unknown("no node runs".into())),

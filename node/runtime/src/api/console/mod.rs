@@ -29,6 +29,7 @@ mod consumers;
 mod dead_letters;
 mod diagnostics;
 mod groups;
+mod services;
 mod states;
 mod timers;
 mod topics;
@@ -142,6 +143,7 @@ fn home_page() -> ConsolePage {
 /// The pages whose links are below those of the program.
 pub(crate) fn last_pages() -> Vec<ConsolePage> {
     vec![
+        ConsolePage::new("services", get(services::page)).link(OPERATIONS, "Services", Right::Operate),
         ConsolePage::new("timers", get(timers::page)).link(OPERATIONS, "Timers and effects", Right::Operate),
         ConsolePage::new("dead-letters", get(dead_letters::page)).link(OPERATIONS, "Dead letters", Right::Operate),
         ConsolePage::new("dead-letters/redrive", post(dead_letters::redrive_all)),

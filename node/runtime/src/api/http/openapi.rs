@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Problems that every mutation can return.
-const MUTATIONS: [&str; 11] = [
+const MUTATIONS: [&str; 12] = [
     "malformed",
     "cross-site",
     "too-slow",
@@ -24,6 +24,7 @@ const MUTATIONS: [&str; 11] = [
     "rate-limited",
     "no-quorum",
     "cluster-held",
+    "service-paused",
     "overloaded",
     "disk-full",
     "outcome-unknown",

@@ -167,6 +167,9 @@ impl Problem {
             CommandError::Held => {
                 Problem::new(ProblemKind::CLUSTER_HELD, error.to_string()).with("partition", partition)
             }
+            CommandError::Paused(_) => {
+                Problem::new(ProblemKind::SERVICE_PAUSED, error.to_string()).with("partition", partition)
+            }
             CommandError::NoQuorum(why) => Problem::new(ProblemKind::NO_QUORUM, why).with("partition", partition),
             CommandError::NoService(_) => {
                 Problem::new(ProblemKind::NO_QUORUM, error.to_string()).with("partition", partition)
@@ -221,8 +224,13 @@ impl Problem {
 
     /// For a request of which other commands may have taken effect: turns a problem that promises "no effect" into `outcome-unknown`.
     pub(crate) fn executed_in_part(mut self) -> Self {
-        let without_effect =
-            [ProblemKind::RATE_LIMITED, ProblemKind::OVERLOADED, ProblemKind::NO_QUORUM, ProblemKind::DISK_FULL];
+        let without_effect = [
+            ProblemKind::RATE_LIMITED,
+            ProblemKind::OVERLOADED,
+            ProblemKind::NO_QUORUM,
+            ProblemKind::SERVICE_PAUSED,
+            ProblemKind::DISK_FULL,
+        ];
         if without_effect.into_iter().any(|kind| self.is(kind)) {
             let detail = format!("the request may have been executed in part: {}", self.0.detail);
             let unknown = Problem::new(ProblemKind::OUTCOME_UNKNOWN, detail);

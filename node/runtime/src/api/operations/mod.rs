@@ -1,5 +1,6 @@
 //! Tools for the operators of services, over HTTP.
 //!
+//! - `services`: pauses and resumes a service.
 //! - `dead_letters` and `timers` of all services.
 //! - `states`: the current states of a service. `inspect`: one aggregate at a point in time.
 //! - `why`: the steps of a request in all services.
@@ -7,6 +8,7 @@
 mod dead_letters;
 pub(crate) mod groups;
 mod inspect;
+pub(crate) mod services;
 mod states;
 pub(crate) mod timers;
 mod why;
@@ -18,6 +20,7 @@ use crate::api::http::{Call, Problem, Routes, ServicePartition, names};
 /// All routes for operators.
 pub(crate) fn routes() -> Routes {
     let all = [
+        services::routes(),
         dead_letters::routes(),
         timers::routes(),
         states::routes(),

@@ -7,6 +7,7 @@ use crate::{
     service::Content,
 };
 use axum::http::StatusCode;
+use corduroy_log::Log;
 use corduroy_proto::runtime::{self as pb, query_call};
 use futures::future;
 use schemars::JsonSchema;
@@ -70,18 +71,18 @@ async fn list(
     timers.retain(|(_, timer)| filter.key.as_ref().is_none_or(|key| timer.key == *key));
     timers.sort_by_key(|(_, timer)| timer.due);
 
-    let is_held = call.log()?.is_held();
-    Ok(Json(timers.into_iter().take(limit).map(|(at, timer)| Timer::new(&call, *at, timer, is_held)).collect()))
+    let log = call.log()?;
+    Ok(Json(timers.into_iter().take(limit).map(|(at, timer)| Timer::new(&call, log, *at, timer)).collect()))
 }
 
 impl Timer {
-    /// `is_held`: the cluster was restored from a backup and is not resumed yet, so no effect runs.
-    fn new(call: &Call, at: ServicePartition<'_>, timer: pb::Timer, is_held: bool) -> Self {
+    fn new(call: &Call, log: &Log, at: ServicePartition<'_>, timer: pb::Timer) -> Self {
         let command = match &timer.effect {
             Some(effect) => Content::of_effect(&effect.name, &timer.command),
             None => call.services().decoder(at.service).command(&timer.command),
         };
-        let in_progress = timer.effect.is_some() && timer.due <= call.now().0 && !is_held;
+        let is_running = !log.is_held() && !log.is_paused(at.service);
+        let in_progress = timer.effect.is_some() && timer.due <= call.now().0 && is_running;
 
         Timer {
             id: format!("{}-{}-t{}", at.service, at.partition, timer.id),

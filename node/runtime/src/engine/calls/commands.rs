@@ -3,6 +3,7 @@
 use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
 use crate::{
     config::ServiceConfig,
+    engine::leader::pause::needs_rules,
     service::{CommandId, Contract, Refusal, Storable as _, partition_of},
     telemetry::{
         catalog::{COMMAND_SECONDS, COMMANDS},
@@ -102,6 +103,8 @@ pub enum CommandError {
     Quota(String, Duration),
     /// Not executed: the cluster was restored, and no operator has resumed it yet.
     Held,
+    /// Not executed: an operator has paused the service with this name.
+    Paused(String),
     /// Not executed: the partition has no leader that can be reached.
     NoQuorum(String),
     /// The command may have been executed, or may be executed later. Retry with the same idempotency key to get the
@@ -121,6 +124,9 @@ impl fmt::Display for CommandError {
             CommandError::Quota(why, _) => write!(f, "quota exceeded: {why}"),
             CommandError::Held => {
                 f.write_str("the cluster is held since its restore, and executes no commands until `cluster resume`")
+            }
+            CommandError::Paused(name) => {
+                write!(f, "service {name} is paused, and executes no commands until `services resume {name}`")
             }
             CommandError::NoQuorum(why) => write!(f, "no quorum: {why}"),
             CommandError::Unknown(why) => write!(f, "unknown outcome: {why}"),
@@ -260,6 +266,7 @@ impl Services {
             Err(CommandError::Full(_)) => "full",
             Err(CommandError::Quota(..)) => "quota",
             Err(CommandError::Held) => "held",
+            Err(CommandError::Paused(_)) => "paused",
             Err(CommandError::NoQuorum(_)) => "no-quorum",
             Err(CommandError::Unknown(_)) => "unknown",
             // Not counted: a client may have made up the name of the service, which is a label.
@@ -293,6 +300,11 @@ impl Services {
 
         // The loop ends with the error that applies if no attempt was executed.
         let failure = loop {
+            // This node checks for a pause, because the partition may have no leader that works.
+            if needs_rules(call.what.as_ref()) && self.is_paused(service).await {
+                break CommandError::Paused(service.into());
+            }
+
             let left = options.timeout.saturating_sub(began.elapsed());
             // Decide whether to wait for an election. After an attempt with an unknown outcome (a doubt), wait until the timeout,
             // because the next leader knows the outcome. Otherwise wait only briefly, and not at all for full disks.
@@ -361,6 +373,11 @@ impl Services {
             Some(why) => CommandError::Unknown(with_partition(service, partition, why.to_owned())),
             None => failure,
         })
+    }
+
+    async fn is_paused(&self, service: &str) -> bool {
+        let Ok(log) = self.log() else { return false };
+        log.confirm_paused(service).await
     }
 
     /// The error for a command that no node has accepted in time. `full` is a report of full disks, `why` any other reason.

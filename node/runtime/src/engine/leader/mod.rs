@@ -20,6 +20,7 @@
 mod effects;
 pub(crate) mod executor;
 pub(crate) mod loop_monitor;
+pub(crate) mod pause;
 mod replies;
 pub(crate) mod sources;
 pub(crate) mod time;
@@ -27,6 +28,7 @@ use self::{
     effects::{Effects, EndedAttempt},
     executor::{Executor, StepResult},
     loop_monitor::{LoopMonitor, LoopReporter, STALL_TIMEOUT},
+    pause::{PauseFlag, needs_rules},
     replies::{RepeatedCommand, answer_callers},
     sources::{ReaderContext, SourceEvents, Sources},
     time::{LeaderClock, TimeFloor},
@@ -96,6 +98,7 @@ pub(crate) struct LeaderContext {
     pub max_age: Option<Duration>,
     pub time_floor: Option<TimeFloor>,
     pub effects: Arc<EffectFunctions>,
+    pub pause: PauseFlag,
     /// What [`Job::services`](crate::service::Job::services) returns to the functions of effects.
     pub node: Arc<dyn Any + Send + Sync>,
     /// Reads the states of sources that begin with them.
@@ -191,6 +194,7 @@ async fn lead_term(
     clock: &mut Option<TermClock>,
 ) -> TermEnd {
     let LeaderContext { log, loops, config, .. } = &**context;
+    let is_service_paused = context.pause.is_set().await;
 
     // Open the writer before copying the state: if another command batch is applied after that, the first batch of this
     // writer is rejected.
@@ -222,6 +226,7 @@ async fn lead_term(
         timers,
         effects,
         has_set_schedules: false,
+        is_service_paused,
         copy: CopyProgress::Idle,
         sources: Sources::new(readers, cursors),
         commands: VecDeque::new(),
@@ -308,6 +313,8 @@ struct Leader<'a> {
     timers: LoopReporter,
     effects: Effects,
     has_set_schedules: bool,
+    /// An operator has paused the service. It never changes: the leader starts again instead.
+    is_service_paused: bool,
     copy: CopyProgress,
     sources: Sources,
     commands: VecDeque<QueuedCommand>,
@@ -317,8 +324,8 @@ struct Leader<'a> {
     appends_refused: Option<LogError>,
     /// Why commands are refused although the log would take them: too few nodes run the service.
     shortage: Option<String>,
-    /// Events and timers are not executed, because appends are refused. Not set while this partition may use the disk's reserve to
-    /// catch up with a source, so that retention can delete the records of that source.
+    /// Events and timers are not executed, because the service is paused, or appends are refused. The latter does not count while this
+    /// partition may use the disk's reserve to catch up with a source, so that retention can delete the records of that source.
     is_paused: bool,
     /// The cluster was restored, and is not resumed yet. The leader reads no source, and writes nothing. No command reaches it.
     is_held: bool,
@@ -427,6 +434,12 @@ impl Leader<'_> {
             event_format: Some(executor.builds.all.event_format()),
         };
 
+        if self.is_service_paused {
+            self.reporter.report(true, "the service is paused".to_owned());
+            self.timers.report(true, "the service is paused".to_owned());
+            return;
+        }
+
         self.follow_sources(&topics, executor);
         self.schedule_copy(executor);
         self.report_status(executor);
@@ -512,6 +525,9 @@ impl Leader<'_> {
     /// Executes the waiting inputs and writes the batch, if a batch may be written. `true`: there may be more to do
     /// immediately.
     async fn run_round(&mut self, executor: &mut Executor) -> Result<bool, TermEnd> {
+        if self.log.is_paused(self.replica.service.info().name) != self.is_service_paused {
+            return Err(TermEnd("the service was just paused or resumed".into()));
+        }
         if self.is_held {
             if self.log.is_held() {
                 return Ok(false);
@@ -533,8 +549,9 @@ impl Leader<'_> {
             return Ok(false);
         }
 
-        self.is_paused = self.appends_refused.is_some() && (must_wait || !catches_up);
-        if needs_refresh && !self.is_paused {
+        let cannot_write = self.appends_refused.is_some() && (must_wait || !catches_up);
+        self.is_paused = cannot_write || self.is_service_paused;
+        if needs_refresh && !cannot_write {
             self.refresh_state(executor)?;
         }
         let now = self.time.now(self.log);
@@ -557,7 +574,7 @@ impl Leader<'_> {
         }
 
         let are_cursors_due = self.sources.cursors_due_in().is_some_and(|left| left.is_zero());
-        let is_due = match self.is_paused {
+        let is_due = match cannot_write {
             false => !executor.is_empty() || are_cursors_due || self.needs_empty_batch(now),
             // Keys must expire on a full disk, too: their answers may be what fills it.
             true => is_full && self.may_write() && self.needs_empty_batch(now),
@@ -685,6 +702,11 @@ impl Leader<'_> {
             refuse(waiter, Outcome::Unavailable("the command has no idempotency key".into()));
             return StepResult::Added;
         };
+        // The sender tries again, until its own cluster map shows the pause, or this one shows its end.
+        if self.is_service_paused && needs_rules(what.as_ref()) {
+            refuse(waiter, Outcome::Unavailable("the service is paused".into()));
+            return StepResult::Added;
+        }
         if let Some(wait) = self.over_quota(executor, &id, &cause, now) {
             refuse(waiter, Outcome::Quota(wait));
             return StepResult::Added;

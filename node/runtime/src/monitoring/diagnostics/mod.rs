@@ -92,6 +92,7 @@ impl Observations {
             waiting_builds: log.waiting_builds().into_iter().collect(),
             partition_mismatches: partition_mismatches(log, &services.registry),
             large_aggregates: large_aggregates(log, &services.registry),
+            paused_services: log.paused_services(),
             ..v1::NodeDiagnostics::default()
         }
     }

@@ -73,3 +73,15 @@ fn large_aggregate_is_a_warning_until_it_shrinks() {
         assert_eq!(warnings_at(10).await, [""; 0]);
     });
 }
+
+#[test]
+fn paused_service_is_a_warning() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = sim.cluster(3, |node| node.service(Notes)).await;
+        let paused = cluster.logs().on(1, async |log: Log| log.set_paused("notes", true).await).await;
+        paused.expect("the node runs").expect("the service exists");
+
+        let found = warnings(&cluster).await;
+        assert!(matches!(&found[..], [only] if only.starts_with("service notes is paused")), "{found:?}");
+    });
+}

@@ -37,6 +37,8 @@ pub struct Diagnostics {
     pub elections: Vec<Election>,
     /// Null unless the cluster was restored, and is not resumed yet.
     pub hold: Option<Hold>,
+    /// The services that an operator has paused.
+    pub paused_services: BTreeSet<String>,
     /// The tables that have reached 70 % of their limit: the 100 fullest of each node.
     pub near_limits: Vec<NearLimit>,
     /// The services for which a node declares another number of partitions than their topics have, by name.
@@ -306,6 +308,7 @@ impl Diagnostics {
                 .collect(),
             backups: merge_backups(&answers, now),
             elections: merge_elections(&answers),
+            paused_services: answers.iter().flat_map(|answer| answer.paused_services.clone()).collect(),
             partition_mismatches: merge_partition_mismatches(&answers),
             large_aggregates: merge_large_aggregates(&answers),
             ..Diagnostics::default()

@@ -69,6 +69,7 @@ impl Diagnostics {
             self.stop_warnings(),
             self.unfinished_updates(),
             self.held_work(),
+            self.paused_services.iter().map(String::as_str).map(report_pause).collect(),
             self.slow_parts(),
             self.late_consumers(),
             self.filling_disks(),
@@ -123,8 +124,10 @@ impl Diagnostics {
     }
 
     fn late_consumers(&self) -> Vec<Finding> {
-        let is_held = |consumer: &Consumer<'_>| self.hold.is_some() && consumer.kind == "service";
-        let running = Consumer::all(&self.consumers).into_iter().filter(|consumer| !is_held(consumer));
+        let is_stopped = |consumer: &Consumer<'_>| {
+            consumer.kind == "service" && (self.hold.is_some() || self.paused_services.contains(consumer.name))
+        };
+        let running = Consumer::all(&self.consumers).into_iter().filter(|consumer| !is_stopped(consumer));
         running.filter_map(report_if_late).take(MAX_CONSUMERS).collect()
     }
 
@@ -224,6 +227,13 @@ fn report_held_work(HeldWork { service, effects, timers, events }: &HeldWork) ->
 fn report_held_deletion(topic: &str, records: u64) -> Finding {
     let advice = format!("to keep them, run `corduroy topics alter {topic} --retain all` first");
     Finding::new(format!("once it is resumed, topic {topic} loses {}", counted(records, "expired record")), &advice)
+}
+
+fn report_pause(service: &str) -> Finding {
+    Finding::new(
+        format!("service {service} is paused: its commands are refused, and its events, timers and effects wait"),
+        &format!("run `corduroy services resume {service}`"),
+    )
 }
 
 fn report_large_aggregate(LargeAggregate { service, key, bytes, limit }: &LargeAggregate) -> Finding {

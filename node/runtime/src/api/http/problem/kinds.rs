@@ -248,6 +248,12 @@ impl ProblemKind {
         "It was restored from a backup. Reads work, but services execute nothing until an operator has checked it.",
         "This request has changed nothing. Ask an operator to resume the cluster, and then repeat it.");
 
+    /// An operator has paused the service.
+    pub const SERVICE_PAUSED: Self = Self::new("service-paused", StatusCode::SERVICE_UNAVAILABLE, "The service is paused",
+        "An operator has paused it. Reads work, but it executes no commands.",
+        "This request has changed nothing; an earlier one with the same idempotency key may have. Ask an operator to run \
+         `corduroy services resume NAME`. Then retry with the same key.");
+
     /// Overloaded.
     pub const OVERLOADED: Self = Self::new("overloaded", StatusCode::SERVICE_UNAVAILABLE, "Overloaded",
         "The queue of the node is full.", TRY_LATER).grpc_code(Code::ResourceExhausted);
@@ -297,6 +303,7 @@ const KINDS: &[ProblemKind] = &[
     ProblemKind::FAULT,
     ProblemKind::NO_QUORUM,
     ProblemKind::CLUSTER_HELD,
+    ProblemKind::SERVICE_PAUSED,
     ProblemKind::OVERLOADED,
     ProblemKind::DISK_FULL,
     ProblemKind::OUTCOME_UNKNOWN,

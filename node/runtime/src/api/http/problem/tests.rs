@@ -109,6 +109,7 @@ async fn unexecuted_command_has_a_retry_time() {
         (CommandError::Busy("x".into()), "overloaded", true),
         (CommandError::Full("x".into()), "disk-full", true),
         (CommandError::Held, "cluster-held", true),
+        (CommandError::Paused("order".into()), "service-paused", true),
         (CommandError::NoQuorum("x".into()), "no-quorum", true),
         (CommandError::Quota("x".into(), Duration::from_millis(90_500)), "rate-limited", true),
         (CommandError::NoService("order".into()), "no-quorum", true),
