@@ -4,6 +4,7 @@ use corduroy_proto::runtime::{self as pb, query_call::What};
 use corduroy_runtime::{
     Registry,
     calls::{CommandError, CommandOptions, Services},
+    config::{ServiceConfig, StateLimits},
     service::{
         At, CommandId, Consistency, Contract as _, Decide, Effect, Head, Input, Job, Refusal, Service, Sources,
         contract,
@@ -20,8 +21,12 @@ use std::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
+/// When a dead letter is redriven automatically.
+const AUTO_REDRIVE: Duration = Duration::from_secs(60);
 /// The key of the only aggregate.
 const KEY: &str = "ada";
+/// An amount whose effect never ends.
+const ENDLESS: u64 = 13;
 
 /// What the test shares with the rules on all nodes.
 #[derive(Default)]
@@ -40,6 +45,8 @@ struct Fetch(u64);
 
 impl Effect for Fetch {
     const NAME: &str = "fetch";
+    const TIMEOUT: Duration = Duration::MAX;
+    const CONCURRENCY: usize = 1;
     type Service = Sums;
 
     fn id(&self) -> String {
@@ -117,9 +124,14 @@ impl Cluster {
             let probe = shared.clone();
             let fetch = async move |job: Job<Fetch>| {
                 probe.calls.fetch_add(1, Relaxed);
+                if job.data.0 == ENDLESS {
+                    std::future::pending::<()>().await;
+                }
                 if probe.is_reachable.load(Relaxed) { Ok(Command::Add(job.data.0)) } else { Err("no answer".into()) }
             };
-            node.service(Sums(shared.clone())).effect(fetch)
+            let config = ServiceConfig { auto_redrive: vec![AUTO_REDRIVE], ..ServiceConfig::default() };
+            let keep = StateLimits { changed_bytes: 1 << 10, ..config.keep };
+            node.config(ServiceConfig { keep, ..config }).service(Sums(shared.clone())).effect(fetch)
         };
         let checkpoints = |config: &mut Config| config.timing.checkpoint_interval = 2 * SECOND;
 
@@ -161,6 +173,13 @@ impl Cluster {
     async fn redrive(&self, letter: u64) -> Result<(), CommandError> {
         self.operate(move |services, options| async move {
             services.redrive(Sums::NAME, 0, letter, &options).await.map(drop)
+        })
+        .await
+    }
+
+    async fn cancel(&self, timer: u64) -> Result<(), CommandError> {
+        self.operate(move |services, options| async move {
+            services.cancel_timer(Sums::NAME, 0, timer, "it is wrong", &options).await.map(drop)
         })
         .await
     }
@@ -315,5 +334,60 @@ fn pause_survives_a_restore() {
         let new = Cluster { nodes: old.start_restored(restored.unwrap().cluster).await, probe };
         new.nodes.logs().resume_cluster().await;
         assert_eq!(new.send(Command::Add(1)).await, Err(CommandError::Paused("sums".into())));
+    });
+}
+
+#[test]
+fn timer_that_is_cancelled_during_a_pause_never_fires() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = Cluster::start(sim).await;
+        cluster.send(Command::AddByTimer(1)).await.unwrap();
+        cluster.send(Command::AddByTimer(10)).await.unwrap();
+        cluster.set_paused(true).await;
+        sim.sleep(20 * SECOND).await;
+
+        cluster.cancel(1).await.unwrap();
+        assert_refused(cluster.cancel(1).await, "unknown-timer");
+        cluster.set_paused(false).await;
+        cluster.nodes.rest().await;
+        assert_eq!((cluster.sum().await, cluster.letters().await.len()), (10, 0));
+    });
+}
+
+#[test]
+fn cancelled_effect_is_a_dead_letter_that_only_an_operator_redrives() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = Cluster::start(sim).await;
+        cluster.send(Command::AddByEffect(5)).await.unwrap();
+        sim.sleep(5 * SECOND).await;
+        let pending = cluster.query(What::Timer(1)).await.timers;
+        assert!(matches!(&pending[..], [timer] if timer.id > 2), "it has failed twice, and keeps its id: {pending:?}");
+
+        cluster.cancel(1).await.unwrap();
+        cluster.probe.is_reachable.store(true, Relaxed);
+        sim.sleep(AUTO_REDRIVE + SECOND).await;
+        let errors: Vec<_> = cluster.letters().await.into_iter().map(|letter| letter.error).collect();
+        assert_eq!(errors, ["effect fetch was cancelled by an operator: it is wrong"]);
+        assert_eq!(cluster.sum().await, 0);
+
+        cluster.redrive(1).await.unwrap();
+        cluster.nodes.rest().await;
+        assert_eq!(cluster.sum().await, 5);
+    });
+}
+
+#[test]
+fn cancelled_attempt_frees_its_place_in_the_queue() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = Cluster::start(sim).await;
+        cluster.probe.is_reachable.store(true, Relaxed);
+        cluster.send(Command::AddByEffect(ENDLESS)).await.unwrap();
+        cluster.send(Command::AddByEffect(5)).await.unwrap();
+        cluster.nodes.rest().await;
+        assert_eq!(cluster.sum().await, 0);
+
+        cluster.cancel(1).await.unwrap();
+        cluster.nodes.rest().await;
+        assert_eq!(cluster.sum().await, 5);
     });
 }

@@ -74,7 +74,7 @@ pub(crate) use self::{
     erased::{AnyService, EncodedInput, ServiceInfo, erase},
     index::key_of_entry,
     page::{decode_answer, decode_error},
-    schedule::{next_occurrence, set_schedules},
+    schedule::{is_declared_schedule, next_occurrence, set_schedules},
     sources::text_key,
 };
 pub use corduroy_contract::{CodecError, Contract, Raw, Storable, contract, protobuf};

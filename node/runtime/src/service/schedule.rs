@@ -7,6 +7,11 @@ use corduroy_proto::runtime::{self as pb, step::Cause};
 /// The prefix of the names of the timers that [`Sources::schedule`] declares.
 const DECLARED: &str = "_schedule";
 
+/// Whether a timer belongs to a schedule that [`Sources::schedule`] declares.
+pub(crate) fn is_declared_schedule(timer: &pb::Timer) -> bool {
+    timer.name.starts_with(DECLARED)
+}
+
 /// Why a schedule has no next time.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum ScheduleError {

@@ -2,7 +2,7 @@
 //! one *settles* the dead letter. Until then, later events and timers with the same key are blocked (`parked`).
 //!
 //! The id of a dead letter contains its partition: `billing-2-17` is number 17 of `billing/2`.
-use super::partitions_of;
+use super::{Reason, partitions_of, required_reason};
 use crate::{
     api::{
         http::{
@@ -51,7 +51,7 @@ pub(super) fn routes() -> Routes {
         .refuses(OF_CHANGES);
     let discard = post(discard)
         .summary("Discard a dead letter and continue with the events behind it")
-        .optional_body::<Discard>()
+        .optional_body::<Reason>()
         .example(r#"{"reason":"a duplicate"}"#)
         .json::<Discarded>(StatusCode::OK, "discarded")
         .refuses(OF_CHANGES)
@@ -384,13 +384,6 @@ async fn redrive_all(call: Call, body: Option<Json<RedriveFilter>>) -> Result<Re
     Ok(result.finish(&call, "/_corduroy/dead-letters".into()))
 }
 
-/// Body of a request to discard a dead letter.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-struct Discard {
-    reason: String,
-}
-
 #[derive(Serialize, JsonSchema)]
 struct Discarded {
     id: String,
@@ -402,13 +395,9 @@ struct Discarded {
 async fn discard(
     call: Call,
     Path(id): Path<String>,
-    request: Option<Json<Discard>>,
+    request: Option<Json<Reason>>,
 ) -> Result<Json<Discarded>, Problem> {
-    let reason = request.unwrap_or_default().0.reason.trim().to_owned();
-    if reason.is_empty() {
-        return Err(Problem::rule("reason", "expected a reason"));
-    }
-
+    let reason = required_reason(request)?;
     let LetterId { at, number: letter } = locate(&call, &id)?;
     settle(&call, at, letter, command_call::What::Discard(pb::DiscardCall { letter, reason: reason.clone() })).await?;
     Ok(Json(Discarded { id, state: "discarded", reason }))

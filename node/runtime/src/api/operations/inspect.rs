@@ -100,6 +100,11 @@ pub(crate) fn cause_text(at: &ServicePartition<'_>, cause: &Cause) -> String {
         Cause::Parked(key) => format!("input that was blocked by a dead letter of {key}"),
         Cause::Redrive(redrive) => format!("retry of dead letter {}", letters::id_of(at, redrive.letter)),
         Cause::Discard(discard) => format!("discard of dead letter {}", letters::id_of(at, discard.letter)),
+        Cause::Cancel(cancel) => {
+            let principal = cancel.command.as_ref().map_or("", |command| command.principal.as_str());
+            let by = if principal.is_empty() { "" } else { " by " };
+            format!("cancellation of timer {}{by}{principal}: {}", letters::id_of(at, cancel.timer), cancel.reason)
+        }
     }
 }
 

@@ -15,7 +15,9 @@ mod why;
 
 pub(crate) use self::why::{StepJson, StoryJson};
 
-use crate::api::http::{Call, Problem, Routes, ServicePartition, names};
+use crate::api::http::{Call, Json, Problem, Routes, ServicePartition, names};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 /// All routes for operators.
 pub(crate) fn routes() -> Routes {
@@ -44,4 +46,20 @@ fn partitions_of<'c>(call: &'c Call, service: Option<&str>) -> Result<Vec<Servic
         found.retain(|at| at.service.eq_ignore_ascii_case(name));
     }
     Ok(found)
+}
+
+/// Body of a request that removes an input.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+struct Reason {
+    /// Why. It is kept in the log of the service.
+    reason: String,
+}
+
+/// The reason in the body of a request, which must have one.
+fn required_reason(body: Option<Json<Reason>>) -> Result<String, Problem> {
+    match body.unwrap_or_default().0.reason.trim() {
+        "" => Err(Problem::rule("reason", "expected a reason")),
+        reason => Ok(reason.to_owned()),
+    }
 }

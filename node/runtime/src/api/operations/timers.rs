@@ -1,14 +1,17 @@
-//! `/_corduroy/timers`: lists the pending timers and effects of all services. A timer is an input that a service has scheduled
+//! `/_corduroy/timers`: lists and cancels the pending timers and effects of all services. A timer is an input that a service has scheduled
 //! for itself. An effect is a call to the outside; it is stored as a timer that is due at its next attempt.
-use super::partitions_of;
+use super::{Reason, partitions_of, required_reason};
 use crate::{
-    api::http::{Call, Json, Limit, Problem, Query, Routes, ServicePartition, get, time},
+    api::http::{
+        Call, Command, Json, Limit, Path, Problem, ProblemKind, Query, Routes, ServicePartition, get, post, time,
+    },
+    engine::calls::derived_id,
     security::access::Right,
-    service::Content,
+    service::{Content, state::stable_id},
 };
 use axum::http::StatusCode;
 use corduroy_log::Log;
-use corduroy_proto::runtime::{self as pb, query_call};
+use corduroy_proto::runtime::{self as pb, command_call, query_call};
 use futures::future;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,12 +19,26 @@ use serde_json::Value;
 
 pub(super) fn routes() -> Routes {
     let list = get(list)
-        .needs(Right::Operate)
         .summary("List timers")
         .query::<Limit>()
         .query::<Filter>()
         .json::<Vec<Timer>>(StatusCode::OK, "earliest first");
-    Routes::new().route("/_corduroy/timers", list)
+    let show = get(show)
+        .summary("Get a timer or an effect")
+        .json::<Timer>(StatusCode::OK, "it is pending")
+        .refuses(&["unknown-timer"]);
+    let cancel = post(cancel)
+        .summary("Cancel a timer or an effect")
+        .optional_body::<Reason>()
+        .example(r#"{"reason":"it crashes the service"}"#)
+        .json::<CancelledTimer>(StatusCode::OK, "cancelled; an effect is a dead letter now")
+        .refuses(&["unknown-timer", "rule-violated"]);
+
+    Routes::new()
+        .route("/_corduroy/timers", list)
+        .route("/_corduroy/timers/{id}", show)
+        .route("/_corduroy/timers/{id}/cancel", cancel)
+        .needs(Right::Operate)
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -35,7 +52,10 @@ struct Filter {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Timer {
+    /// An effect keeps it in all its attempts.
     pub id: String,
+    /// `timer` or `effect`.
+    pub kind: String,
     pub service: String,
     pub key: String,
     /// Its name, its schedule, or the attempts of an effect, for people.
@@ -75,6 +95,57 @@ async fn list(
     Ok(Json(timers.into_iter().take(limit).map(|(at, timer)| Timer::new(&call, log, *at, timer)).collect()))
 }
 
+/// The parts of the id of a timer: `billing-2-t17` is number 17 of `billing/2`.
+struct TimerId<'i> {
+    at: ServicePartition<'i>,
+    number: u64,
+}
+
+fn parse_id(id: &str) -> Option<TimerId<'_>> {
+    let mut parts = id.rsplitn(3, '-');
+    let number = parts.next()?.strip_prefix('t')?.parse().ok()?;
+    let partition = parts.next()?.parse().ok()?;
+    Some(TimerId { at: ServicePartition { service: parts.next()?, partition }, number })
+}
+
+/// Parses an id, and checks that its partition exists.
+fn locate<'i>(call: &Call, id: &'i str) -> Result<TimerId<'i>, Problem> {
+    let parsed = parse_id(id).ok_or_else(|| unknown(id))?;
+    if call.service_partitions(Some(parsed.at.service)).contains(&parsed.at) { Ok(parsed) } else { Err(unknown(id)) }
+}
+
+fn unknown(id: &str) -> Problem {
+    let detail = format!("no timer or effect {id} is pending: `timers` lists those that are");
+    Problem::new(ProblemKind::UNKNOWN_TIMER, detail).with("id", id)
+}
+
+async fn show(call: Call, Path(id): Path<String>) -> Result<Json<Timer>, Problem> {
+    let TimerId { at, number } = locate(&call, &id)?;
+    let timer = call.query(at, query_call::What::Timer(number)).await?.timers.pop().ok_or_else(|| unknown(&id))?;
+    Ok(Json(Timer::new(&call, call.log()?, at, timer)))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct CancelledTimer {
+    id: String,
+    state: &'static str,
+    reason: String,
+}
+
+async fn cancel(
+    call: Call,
+    Path(id): Path<String>,
+    request: Option<Json<Reason>>,
+) -> Result<Json<CancelledTimer>, Problem> {
+    let reason = required_reason(request)?;
+    call.audit_object(&format!("({reason})"));
+    let TimerId { at, number } = locate(&call, &id)?;
+
+    let what = command_call::What::Cancel(pb::CancelCall { timer: number, reason: reason.clone() });
+    call.send(Command { id: derived_id(call.command_id("timers"), &id), at, key: "", what, user: None }).await?;
+    Ok(Json(CancelledTimer { id, state: "cancelled", reason }))
+}
+
 impl Timer {
     fn new(call: &Call, log: &Log, at: ServicePartition<'_>, timer: pb::Timer) -> Self {
         let command = match &timer.effect {
@@ -85,7 +156,8 @@ impl Timer {
         let in_progress = timer.effect.is_some() && timer.due <= call.now().0 && is_running;
 
         Timer {
-            id: format!("{}-{}-t{}", at.service, at.partition, timer.id),
+            id: format!("{}-{}-t{}", at.service, at.partition, stable_id(&timer)),
+            kind: if timer.effect.is_some() { "effect" } else { "timer" }.to_owned(),
             service: at.service.to_owned(),
             name: name_of(&timer) + if in_progress { ", in progress" } else { "" },
             in_progress,

@@ -19,6 +19,7 @@ use corduroy_proto::{
     PartitionOffset,
     runtime::{self as pb, answer, command_call, service_answer::Outcome, service_call},
 };
+use prost::Message as _;
 use std::{fmt, time::Duration};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -242,6 +243,26 @@ impl Services {
         let fingerprint = xxh3_64(reason.as_bytes()) ^ letter.wrapping_add(1);
         let what = command_call::What::Discard(pb::DiscardCall { letter, reason: reason.into() });
         let answered = self.send(service, partition, "", what, fingerprint, options).await?;
+        Ok(CommandAnswer { value: (), positions: answered.positions, replayed: answered.replayed })
+    }
+
+    /// Cancels a timer or a pending effect, also while its service is paused. `timer` is the number at the end of the id that the
+    /// command `timers` shows. An effect becomes a dead letter.
+    ///
+    /// # Errors
+    /// As [`Services::command`]. Refusals are `unknown-timer`, and `rule-violated` for a schedule that the program declares.
+    pub async fn cancel_timer(
+        &self,
+        service: &str,
+        partition: u32,
+        timer: u64,
+        reason: &str,
+        options: &CommandOptions,
+    ) -> Result<CommandAnswer<()>, CommandError> {
+        let call = pb::CancelCall { timer, reason: reason.into() };
+        let fingerprint = xxh3_64(&call.encode_to_vec());
+        let answered =
+            self.send(service, partition, "", command_call::What::Cancel(call), fingerprint, options).await?;
         Ok(CommandAnswer { value: (), positions: answered.positions, replayed: answered.replayed })
     }
 

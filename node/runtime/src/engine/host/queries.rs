@@ -93,6 +93,7 @@ fn required_consistency(call: &pb::QueryCall) -> Consistency {
             query_call::What::Letters(_)
                 | query_call::What::Letter(_)
                 | query_call::What::Timers(_)
+                | query_call::What::Timer(_)
                 | query_call::What::Batches(_)
         )
     );
@@ -160,6 +161,7 @@ fn answer_from_state(replica: &Replica<LeaderMessage>, what: Option<query_call::
             answer.timers = [fitting_timers(state.timers()), fitting_timers(state.effects())].concat();
             answer.more = state.timers().chain(state.effects()).nth(answer.timers.len()).is_some();
         }
+        Some(query_call::What::Timer(id)) => answer.timers = Vec::from_iter(state.find_timer(id).cloned()),
         // These queries need the log or a view, so `find_answer` handles them.
         Some(
             query_call::What::Sources(_)

@@ -28,15 +28,15 @@ use corduroy_log::{
 };
 use corduroy_proto::runtime as pb;
 use futures::FutureExt as _;
-use openraft_rt::Select2;
+use openraft_rt::Select3;
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     panic::AssertUnwindSafe,
     pin::pin,
     sync::Arc,
     time::Duration,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// An attempt that has ended.
 pub(crate) struct EndedAttempt {
@@ -49,8 +49,8 @@ pub(crate) struct EndedAttempt {
 pub(super) struct Effects {
     context: Arc<LeaderContext>,
     mailbox: mpsc::UnboundedSender<LeaderMessage>,
-    /// The timers whose attempts have begun, and whose results are not executed yet.
-    running: BTreeMap<EffectQueue, BTreeSet<u64>>,
+    /// The timers whose attempts have begun, and whose results are not executed yet. Dropping a sender ends its attempt.
+    running: BTreeMap<EffectQueue, BTreeMap<u64, oneshot::Sender<()>>>,
     pub(super) ended: VecDeque<EndedAttempt>,
     /// Log time of the next attempt that only waits to become due, and not for a free place in its queue.
     pub(super) next_due: Option<u64>,
@@ -74,7 +74,7 @@ impl Effects {
                 if running.is_some_and(|running| running.len() >= function.concurrency) {
                     break;
                 }
-                if running.is_some_and(|running| running.contains(&timer.id)) {
+                if running.is_some_and(|running| running.contains_key(&timer.id)) {
                     continue;
                 }
                 if timer.due > now.0 {
@@ -94,7 +94,8 @@ impl Effects {
 
     /// Runs an attempt in a task, which sends its result to the mailbox.
     fn spawn(&mut self, service: &'static str, queue: EffectQueue, function: EffectFunction, timer: Arc<pb::Timer>) {
-        let is_new = self.running.entry(queue.clone()).or_default().insert(timer.id);
+        let (keep_running, cancelled) = oneshot::channel();
+        let is_new = self.running.entry(queue.clone()).or_default().insert(timer.id, keep_running).is_none();
         assert!(is_new, "timer {} of the effect {} has a running attempt already", timer.id, queue.effect);
 
         let mailbox = self.mailbox.clone();
@@ -107,13 +108,13 @@ impl Effects {
                 if limit == Duration::MAX { Some(call.await) } else { world::timeout(limit, call).await.ok() }
             };
 
-            let result = match world::select2(pin!(mailbox.closed()), pin!(call)).await {
-                Select2::First(()) => return,
-                Select2::Second(Some(Ok(result))) => result,
-                Select2::Second(Some(Err(panic))) => {
+            let result = match world::select3(pin!(mailbox.closed()), pin!(cancelled), pin!(call)).await {
+                Select3::First(()) | Select3::Second(_) => return,
+                Select3::Third(Some(Ok(result))) => result,
+                Select3::Third(Some(Err(panic))) => {
                     Err(format!("its function panicked: {}", panic_message(&*panic)).into())
                 }
-                Select2::Second(None) => Err(format!("no result within {limit:?}").into()),
+                Select3::Third(None) => Err(format!("no result within {limit:?}").into()),
             };
 
             if let Some(traced) = &traced {
@@ -128,11 +129,20 @@ impl Effects {
         }));
     }
 
+    /// Ends the attempts whose timers an operator has cancelled, so that they do not keep their places in their queues.
+    pub(super) fn drop_cancelled(&mut self, state: &State) {
+        self.running.retain(|_, attempts| {
+            attempts.retain(|timer, _| state.timer(*timer).is_some());
+            !attempts.is_empty()
+        });
+    }
+
     /// Executes the results of ended attempts until the draft (the next batch) is full.
     pub(super) fn fill(&mut self, executor: &mut Executor) -> StepResult {
         while !executor.is_full() {
             let Some(EndedAttempt { queue, timer, result }) = self.ended.pop_front() else { break };
-            if self.running.get_mut(&queue).is_some_and(|running| running.remove(&timer) && running.is_empty()) {
+            let running = self.running.get_mut(&queue);
+            if running.is_some_and(|running| running.remove(&timer).is_some() && running.is_empty()) {
                 self.running.remove(&queue);
             }
             if executor.end_attempt(timer, result) == StepResult::Poison {

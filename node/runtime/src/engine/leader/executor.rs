@@ -8,12 +8,13 @@
 //! - `routing`: from the event of a source to inputs.
 //! - `answers`: the replies and refusals of a decision.
 //! - `dead_letters`: inputs that cannot be executed, and those that wait behind them.
+//! - `operators`: inputs that an operator removes.
 use crate::{
     engine::replica::{builds::Builds, idempotency::Share},
     service::{
         AnyService, AttemptResult, CodecError, CommandId, DeadLetterKind, Decision, DecisionContext, EncodedInput,
         EventPosition, Fault, Origin, Place, Refusal, Unreadable, next_occurrence,
-        state::{Delivered, SourceProgress, State},
+        state::{Delivered, SourceProgress, State, stable_id},
     },
     telemetry::trace::{self, TraceContext, Traced},
 };
@@ -32,6 +33,7 @@ use std::{
 
 mod answers;
 mod dead_letters;
+mod operators;
 mod routing;
 
 use self::{
@@ -427,7 +429,7 @@ impl Executor {
                 return self.execute_or_park(cause, poison.unwrap_or(pb::Input { command, ..input }));
             }
             AttemptResult::Retry { pause, why } => {
-                let effect = Some(pb::Effect { error: shortened(why), ..effect });
+                let effect = Some(pb::Effect { error: shortened(why), first_timer: stable_id(&timer), ..effect });
                 let due = (self.draft.time + pause).0;
                 let next = pb::Timer { id: 0, due, tries: timer.tries + 1, effect, ..(*timer).clone() };
                 self.add(pb::Step { cause: Some(cause), timers: vec![next], ..pb::Step::default() });
@@ -440,8 +442,7 @@ impl Executor {
         };
 
         let why = format!("effect {} has failed: {why}", effect.name);
-        let input = pb::Input { command: timer.command.clone(), tries: timer.tries, effect: Some(effect), ..input };
-        self.add_dead_letter(cause, input, DeadLetterKind::Undeliverable, why, None);
+        self.add_dead_letter(cause, input_of_effect(&timer), DeadLetterKind::Undeliverable, why, None);
         StepResult::Added
     }
 
@@ -651,6 +652,18 @@ pub(crate) fn aggregate_limit(limits: &Limits) -> u64 {
 /// Bytes of the largest input that can be parked or become a dead letter. `quarter` is a quarter of the maximum size of a log entry.
 fn largest_input(quarter: u64) -> u64 {
     3 * quarter
+}
+
+/// An effect as its dead letter stores it.
+fn input_of_effect(timer: &pb::Timer) -> pb::Input {
+    pb::Input {
+        key: timer.key.clone(),
+        command: timer.command.clone(),
+        tries: timer.tries,
+        effect: timer.effect.clone(),
+        trace: timer.trace.clone(),
+        ..pb::Input::default()
+    }
 }
 
 /// The timer that executes an input again after a delay.

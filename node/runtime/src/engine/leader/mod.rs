@@ -743,6 +743,11 @@ impl Leader<'_> {
             }
             Some(command_call::What::Redrive(letter)) => executor.redrive(cause, letter),
             Some(command_call::What::Discard(discard)) => executor.discard(cause, discard.letter, discard.reason),
+            Some(command_call::What::Cancel(cancel)) => {
+                let result = executor.cancel(cause, cancel);
+                self.effects.drop_cancelled(executor.state());
+                result
+            }
             None => executor.execute_command(cause, &Default::default()),
         }
     }

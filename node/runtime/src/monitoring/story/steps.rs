@@ -82,6 +82,7 @@ impl Step {
     pub(super) fn consumes(&self) -> Option<Link> {
         match self.content.cause.as_ref()? {
             Cause::Timer(id) | Cause::Effect(id) => Some(Link::Timer(*id)),
+            Cause::Cancel(cancel) => Some(Link::Timer(cancel.timer)),
             Cause::Redrive(pb::Redrive { letter, .. }) | Cause::Discard(pb::Discard { letter, .. }) => {
                 Some(Link::Letter(*letter))
             }

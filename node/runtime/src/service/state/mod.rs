@@ -214,6 +214,11 @@ impl State {
         self.timers.get(&id)
     }
 
+    /// A timer by its id, or an effect by its [`stable_id`]. May look at all effects.
+    pub(crate) fn find_timer(&self, id: u64) -> Option<&pb::Timer> {
+        self.timer(id).map(|timer| &**timer).or_else(|| self.effects().find(|timer| stable_id(timer) == id))
+    }
+
     pub(crate) fn timer_id(&self, name: &str, key: &str) -> Option<u64> {
         self.timer_ids.get(&(name.to_owned(), key.to_owned())).copied()
     }
@@ -348,6 +353,7 @@ impl State {
             Some(Cause::Parked(key)) => self.pop_parked(key),
             Some(Cause::Redrive(redrive)) => self.remove_letter(redrive.letter),
             Some(Cause::Discard(discard)) => self.remove_letter(discard.letter),
+            Some(Cause::Cancel(cancel)) => self.remove_timer(cancel.timer),
             Some(Cause::Command(command)) => self.detach_letter(&command.id),
             Some(Cause::Source(_) | Cause::Schedule(_)) | None => {}
         }
@@ -548,6 +554,11 @@ impl State {
 
         Ok(state)
     }
+}
+
+/// The id by which operators know a timer. Each attempt of an effect has a timer of its own, so an effect keeps the id of its first.
+pub(crate) fn stable_id(timer: &pb::Timer) -> u64 {
+    timer.effect.as_ref().map(|effect| effect.first_timer).filter(|first| *first > 0).unwrap_or(timer.id)
 }
 
 fn queue_of(timer: &pb::Timer) -> Option<EffectQueue> {

@@ -144,6 +144,11 @@ impl ProblemKind {
     pub const UNKNOWN_DEAD_LETTER: Self = Self::new("unknown-dead-letter", StatusCode::NOT_FOUND, "Unknown dead letter",
         "No dead letter of this partition has this id.", CHECK_ID);
 
+    /// Unknown timer or effect.
+    pub const UNKNOWN_TIMER: Self = Self::new("unknown-timer", StatusCode::NOT_FOUND, "Unknown timer",
+        "No pending timer or effect has this id. It may have ended. A timer that repeats or is set again gets a new id.",
+        "List the timers again. Pause the service to keep them from changing.");
+
     /// Unknown aggregate.
     pub const UNKNOWN_AGGREGATE: Self = Self::new("unknown-aggregate", StatusCode::NOT_FOUND, "Unknown aggregate",
         "The service has no events for this key, or had none at the requested time.",
@@ -279,6 +284,7 @@ const KINDS: &[ProblemKind] = &[
     ProblemKind::UNKNOWN_HOST,
     ProblemKind::NOT_FOUND,
     ProblemKind::UNKNOWN_DEAD_LETTER,
+    ProblemKind::UNKNOWN_TIMER,
     ProblemKind::UNKNOWN_AGGREGATE,
     ProblemKind::UNKNOWN_TOPIC,
     ProblemKind::UNKNOWN_GROUP,

@@ -120,7 +120,7 @@ impl Executor {
         letter: Option<&pb::DeadLetter>,
     ) -> StepResult {
         if let Some(effect) = &input.effect {
-            let effect = Some(pb::Effect { redriven: effect.redriven + 1, ..effect.clone() });
+            let effect = Some(pb::Effect { redriven: effect.redriven + 1, first_timer: 0, ..effect.clone() });
             let timer = pb::Timer { tries: 0, effect, ..super::retry_timer(input, self.draft.time, Duration::ZERO) };
             let answers = super::plain_answer(command_id, Ok(()));
             self.add(pb::Step { cause: Some(cause), timers: vec![timer], answers, ..pb::Step::default() });

@@ -636,3 +636,15 @@ fn redrive_does_not_answer_a_key_that_was_used_again() {
     executor.redrive(client(2), 1);
     assert_eq!((last_answer(&executor, 1), executor.state().letters().count()), (None, 0));
 }
+
+#[test]
+fn declared_schedule_cannot_be_cancelled() {
+    let mut executor = executor_of(Sums);
+    let timer = pb::Timer { name: "_schedule-1".into(), schedule: "0 3 * * * UTC".into(), ..pb::Timer::default() };
+    executor.add(pb::Step { timers: vec![timer], ..pb::Step::default() });
+
+    executor.cancel(client(1), pb::CancelCall { timer: 1, reason: "too often".into() });
+    let refusal = last_answer(&executor, 1);
+    assert!(matches!(&refusal, Some(answer::Outcome::Refusal(why)) if why.detail.contains("declares")), "{refusal:?}");
+    assert_eq!(executor.state().timers().count(), 1);
+}
