@@ -85,6 +85,7 @@ fn program_without_the_shop_has_every_command() {
     dead_letter_is_released(&terminal, &writer);
     data_is_shown_as_json(&terminal, &reader);
     log_commands_work(&terminal);
+    operator_removes_inputs_during_a_pause(&terminal, &writer);
     shell_commands_name_the_program(&terminal);
     node_joins_and_leaves(&terminal);
 
@@ -172,6 +173,41 @@ fn dead_letter_is_released(terminal: &Terminal, writer: &str) {
     terminal.run(0, &format!("dead-letters redrive {letter}"));
     terminal.wait_for_value(writer, 2 + 6 - 5 + 4);
     assert_eq!(terminal.json("dead-letters list"), json!([]));
+}
+
+/// Cancels the timer that `dead_letter_is_released` has left, and skips an event. The value stays the same.
+fn operator_removes_inputs_during_a_pause(terminal: &Terminal, writer: &str) {
+    terminal.run(0, "topics create additions");
+    assert!(terminal.run(1, "services pause counter").contains("will refuse all commands"));
+    assert_eq!(terminal.json("services pause counter --yes")["state"], "paused");
+    wait_until("commands are refused", || match terminal.add(writer, r#"{"amount":0}"#) {
+        (503, body) if body.contains("service-paused") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    assert!(terminal.run(0, "status").contains("`counter services resume counter`"));
+
+    let timer = terminal.json("timers")[0]["id"].as_str().unwrap().to_owned();
+    assert!(terminal.run(1, &format!("timers cancel {timer} --reason late")).contains("will never execute"));
+    terminal.run(0, &format!("timers cancel {timer} --reason late --yes"));
+    assert_eq!(terminal.json("timers"), json!([]));
+    assert!(terminal.run(0, "why visits").contains("cancellation of timer"));
+
+    fs::write(terminal.up.dir().join("additions.txt"), "{\"amount\":100}\n").unwrap();
+    terminal.run(0, "append additions --key visits --file additions.txt");
+    let skip = "services skip counter --event additions/0/0 --reason wrong";
+    assert!(terminal.run(1, skip).contains("will not process the event"));
+    terminal.run(0, &format!("{skip} --yes"));
+    terminal.run(0, "services resume counter --yes");
+    wait_until("the dead letter of the event", || match terminal.json("dead-letters list") {
+        letters if letters[0]["reason"] == "skipped" => Ok(()),
+        letters => Err(letters.to_string()),
+    });
+
+    wait_until("a record of each change", || {
+        let audit = terminal.run(0, "audit");
+        let actions = ["counter/pause", "/cancel (late)", "/skip (wrong)", "counter/resume"];
+        if actions.iter().all(|action| audit.contains(action)) { Ok(()) } else { Err(audit) }
+    });
 }
 
 fn data_is_shown_as_json(terminal: &Terminal, reader: &str) {

@@ -1,20 +1,11 @@
 //! What operators do with a service whose rules fail, and what its clients see then.
 use corduroy_log::{Config, NewRecord, NewTopic, backup::RestoreSource, testing::SimCluster};
 use corduroy_proto::runtime::{self as pb, query_call::What};
-use corduroy_runtime::{
-    Registry,
-    calls::{CommandError, CommandOptions, Services},
-    config::{ServiceConfig, StateLimits},
-    service::{
-        At, CommandId, Consistency, Contract as _, Decide, Effect, Head, Input, Job, Refusal, Service, Sources,
-        contract,
-    },
-    testing::{ServiceSim, SimServices},
-};
+use corduroy_runtime::{Registry, calls::{CommandError, CommandOptions, PartitionOffset, Services}, config::{ServiceConfig, StateLimits}, service::{At, CommandId, Consistency, Contract as _, Decide, Effect, Head, Input, Job, Refusal, Service, Sources, contract, Start}, testing::{ServiceSim, SimServices}};
 use serde::{Deserialize, Serialize};
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -37,6 +28,8 @@ struct Probe {
     is_reachable: AtomicBool,
     /// Number of calls of `decide`, of the function of the source, and of that of the effect.
     calls: AtomicU64,
+    /// The amounts that the function of the source has seen.
+    routed: Mutex<Vec<u64>>,
 }
 
 /// Fetches an amount to add.
@@ -103,8 +96,9 @@ impl Service for Sums {
 
     fn sources(&self, on: &mut Sources<Self>) {
         let probe = self.0.clone();
-        on.topic::<u64>("amounts", move |amount, to| {
+        on.topic::<u64>("amounts", Start::Earliest, move |amount, to| {
             probe.calls.fetch_add(1, Relaxed);
+            probe.routed.lock().unwrap().push(amount.data);
             to.send(KEY, Command::Add(amount.data));
         });
     }
@@ -180,6 +174,14 @@ impl Cluster {
     async fn cancel(&self, timer: u64) -> Result<(), CommandError> {
         self.operate(move |services, options| async move {
             services.cancel_timer(Sums::NAME, 0, timer, "it is wrong", &options).await.map(drop)
+        })
+        .await
+    }
+
+    async fn skip(&self, topic: &str, offset: u64) -> Result<(), CommandError> {
+        let event = PartitionOffset { topic: topic.into(), partition: 0, offset };
+        self.operate(move |services, options| async move {
+            services.skip_event(Sums::NAME, 0, event, "it is wrong", &options).await.map(drop)
         })
         .await
     }
@@ -389,5 +391,50 @@ fn cancelled_attempt_frees_its_place_in_the_queue() {
         cluster.cancel(1).await.unwrap();
         cluster.nodes.rest().await;
         assert_eq!(cluster.sum().await, 5);
+    });
+}
+
+#[test]
+fn skipped_event_reaches_no_rule_and_becomes_a_dead_letter() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = Cluster::start(sim).await;
+        cluster.append(&[1]).await;
+        cluster.nodes.rest().await;
+        cluster.set_paused(true).await;
+        sim.sleep(SECOND).await;
+        cluster.append(&[10, 100, 1000]).await;
+
+        assert_refused(cluster.skip("amounts", 0).await, "event-already-read");
+        assert_refused(cluster.skip("sums", 2).await, "rule-violated");
+        cluster.skip("amounts", 2).await.unwrap();
+        sim.sleep(5 * SECOND).await;
+        cluster.restart_all().await;
+
+        cluster.set_paused(false).await;
+        sim.sleep(AUTO_REDRIVE + 5 * SECOND).await;
+        assert_eq!(cluster.sum().await, 1011);
+        assert!(!cluster.probe.routed.lock().unwrap().contains(&100), "the skipped event was routed");
+        let letters = cluster.letters().await;
+        let letters: Vec<_> = letters.iter().map(|letter| (&*letter.reason, &*letter.error)).collect();
+        assert_eq!(letters, [("skipped", "skipped by an operator: it is wrong")]);
+
+        cluster.redrive(1).await.unwrap();
+        cluster.nodes.rest().await;
+        assert_eq!(cluster.sum().await, 1111);
+    });
+}
+
+/// The reader of the source was started before the request.
+#[test]
+fn running_service_skips_an_event() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = Cluster::start(sim).await;
+        cluster.append(&[1]).await;
+        cluster.nodes.rest().await;
+
+        cluster.skip("amounts", 1).await.unwrap();
+        cluster.append(&[10, 100]).await;
+        cluster.nodes.rest().await;
+        assert_eq!((cluster.sum().await, cluster.letters().await.len()), (101, 1));
     });
 }

@@ -312,7 +312,7 @@ async fn follow<P: Projection>(
     let log = services.log()?;
     let topic = P::Source::NAME;
     let mut stored = timeout(TIMEOUT, projection.position()).await??;
-    let mut position = Position::resume(log, topic, P::START, &stored).await?;
+    let position = Position::resume(log, topic, P::START, &stored).await?;
     let cursors = Cursors::of::<P>(log);
     cursors.hold(position.offsets()).await?;
 

@@ -27,11 +27,13 @@ pub enum DeadLetterKind {
     Expired,
     /// A call to the outside has failed for good.
     Undeliverable,
+    /// An operator has skipped the event.
+    Skipped,
 }
 
 impl DeadLetterKind {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Refused, Self::Invalid, Self::Fault, Self::Exhausted, Self::Expired, Self::Undeliverable];
+    pub(crate) const ALL: [Self; 7] =
+        [Self::Refused, Self::Invalid, Self::Fault, Self::Exhausted, Self::Expired, Self::Undeliverable, Self::Skipped];
 
     /// The name in the log and in the API, such as `expired`.
     pub fn name(self) -> &'static str {
@@ -42,6 +44,7 @@ impl DeadLetterKind {
             Self::Exhausted => "exhausted",
             Self::Expired => "expired",
             Self::Undeliverable => "undeliverable",
+            Self::Skipped => "skipped",
         }
     }
 }

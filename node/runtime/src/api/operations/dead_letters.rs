@@ -122,7 +122,7 @@ struct DeadLetterDetail<'r> {
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Input {
-    /// `event` or `state` if it could not be decoded, otherwise `effect` or `command`.
+    /// `event` or `state` if it was skipped or could not be decoded, otherwise `effect` or `command`.
     kind: &'static str,
     name: String,
     data: Value,
@@ -210,7 +210,7 @@ fn unknown(id: &str) -> Problem {
 struct Filter {
     /// Only those of this service.
     service: Option<String>,
-    /// `refused`, `invalid`, `fault`, `exhausted`, `expired` or `undeliverable`.
+    /// `refused`, `invalid`, `fault`, `exhausted`, `expired`, `undeliverable` or `skipped`.
     reason: Option<String>,
     /// Only those with this event key.
     key: Option<String>,

@@ -100,6 +100,10 @@ pub(crate) fn cause_text(at: &ServicePartition<'_>, cause: &Cause) -> String {
         Cause::Parked(key) => format!("input that was blocked by a dead letter of {key}"),
         Cause::Redrive(redrive) => format!("retry of dead letter {}", letters::id_of(at, redrive.letter)),
         Cause::Discard(discard) => format!("discard of dead letter {}", letters::id_of(at, discard.letter)),
+        Cause::Skip(skip) => {
+            let event = skip.event.clone().unwrap_or_default();
+            format!("{}/{} at {} is {}", event.topic, event.partition, event.offset, event.why)
+        }
         Cause::Cancel(cancel) => {
             let principal = cancel.command.as_ref().map_or("", |command| command.principal.as_str());
             let by = if principal.is_empty() { "" } else { " by " };

@@ -1,6 +1,6 @@
 //! Tools for the operators of services, over HTTP.
 //!
-//! - `services`: pauses and resumes a service.
+//! - `services`: pauses and resumes a service, and skips an event of its sources.
 //! - `dead_letters` and `timers` of all services.
 //! - `states`: the current states of a service. `inspect`: one aggregate at a point in time.
 //! - `why`: the steps of a request in all services.

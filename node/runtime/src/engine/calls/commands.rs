@@ -266,6 +266,31 @@ impl Services {
         Ok(CommandAnswer { value: (), positions: answered.positions, replayed: answered.replayed })
     }
 
+    /// Makes a partition of a service skip the event of a source at `event.offset`, also while the service is paused. When the
+    /// partition reaches that event, it stores it as a dead letter without calling any rules. Each partition reads all events, so
+    /// send this to each.
+    ///
+    /// # Errors
+    /// As [`Services::command`]. Refusals are `event-already-read`, and `rule-violated` if the event is in no source of the service.
+    pub async fn skip_event(
+        &self,
+        service: &str,
+        partition: u32,
+        event: PartitionOffset,
+        reason: &str,
+        options: &CommandOptions,
+    ) -> Result<CommandAnswer<()>, CommandError> {
+        let call = pb::SkipCall {
+            topic: event.topic,
+            partition: event.partition,
+            offset: event.offset,
+            reason: reason.into(),
+        };
+        let fingerprint = xxh3_64(&call.encode_to_vec());
+        let answered = self.send(service, partition, "", command_call::What::Skip(call), fingerprint, options).await?;
+        Ok(CommandAnswer { value: (), positions: answered.positions, replayed: answered.replayed })
+    }
+
     /// Sends any kind of command, and counts it in the metrics.
     pub(crate) async fn send(
         &self,

@@ -113,7 +113,7 @@ impl ServiceHost {
 async fn require_access(log: &Log, service: &str, call: &pb::CommandCall) -> Result<(), AccessDenied> {
     let principal = call.cause.as_ref().map_or("", |cause| cause.principal.as_str());
     let right = match call.what {
-        Some(What::Redrive(_) | What::Discard(_) | What::Cancel(_)) => Right::Operate,
+        Some(What::Redrive(_) | What::Discard(_) | What::Cancel(_) | What::Skip(_)) => Right::Operate,
         Some(What::Command(_) | What::PublicCommand(_)) | None => Right::Write(service),
     };
     if principal.is_empty() { Ok(()) } else { Principal::require_again(log, principal, right).await }

@@ -357,8 +357,8 @@ impl Executor {
         match inputs {
             Ok(inputs) => self.execute_inputs(&source, inputs),
             // Each partition keeps a dead letter: it is not known which of them a later build routes the event to.
-            Err(UnroutedEvent { event, why }) => {
-                self.add_dead_letter(Cause::Source(source), *event, DeadLetterKind::Invalid, why, None);
+            Err(UnroutedEvent { event, kind, why }) => {
+                self.add_dead_letter(Cause::Source(source), *event, kind, why, None);
                 StepResult::Added
             }
         }
@@ -366,7 +366,7 @@ impl Executor {
 
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn execute_event(&mut self, source: &pb::SourceCause, record: &corduroy_log::Record) -> StepResult {
-        self.execute_routed(self.router()(source.clone(), record.clone()))
+        self.execute_routed(self.router(0)(source.clone(), record.clone()))
     }
 
     /// Executes the commands of one event. Commands for which the draft has no room are parked, and so come first in the

@@ -39,7 +39,7 @@ use crate::{
         replica::{CommandStatus, Replica, Waiter, builds::Builds, idempotency::Share},
         start::ReadPage,
     },
-    service::{CommandId, EffectFunctions, Place, Start, state::State},
+    service::{CommandId, EffectFunctions, Place, Start},
 };
 use corduroy_log::{
     CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, Topic, WriteOutcome,
@@ -583,7 +583,12 @@ impl Leader<'_> {
             return Ok(self.appends_refused.is_none() && matches!(self.copy, CopyProgress::Due(_)));
         }
 
+        let has_new_skip = executor.has_new_skip();
         self.propose(executor).await?;
+        if has_new_skip {
+            // The readers do not know of it, and may have routed the event already. New ones begin at the cursors in this batch.
+            return Err(TermEnd("an event was just skipped".into()));
+        }
         Ok(!self.sources.is_empty() || !self.effects.ended.is_empty() || !self.commands.is_empty())
     }
 
@@ -747,6 +752,13 @@ impl Leader<'_> {
                 let result = executor.cancel(cause, cancel);
                 self.effects.drop_cancelled(executor.state());
                 result
+            }
+            Some(command_call::What::Skip(skip)) => {
+                let service = self.replica.service.info();
+                match self.sources.check_unread(service, &skip) {
+                    Ok(source) => executor.skip(cause, source, skip),
+                    Err(refusal) => executor.refuse(cause, refusal),
+                }
             }
             None => executor.execute_command(cause, &Default::default()),
         }

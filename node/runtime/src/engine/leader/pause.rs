@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Whether a request calls the rules of its service, and so is refused during a pause.
 pub(crate) fn needs_rules(what: Option<&What>) -> bool {
-    !matches!(what, Some(What::Discard(_) | What::Cancel(_)))
+    !matches!(what, Some(What::Discard(_) | What::Cancel(_) | What::Skip(_)))
 }
 
 /// The pause of one service, as a node sees it after its start. Such a node has an old cluster map for a moment. If it led with that,

@@ -8,6 +8,7 @@ use super::{
     executor::{Executor, RoutedEvent, Router, StepResult},
     loop_monitor::{LoopMonitor, LoopReporter},
 };
+use crate::service::{Refusal, ServiceInfo};
 use crate::{
     engine::start::{MergingReader, SourcePosition},
     service::Start,
@@ -146,7 +147,7 @@ impl Sources {
         let may_choose = start != Start::Earliest || topic.retention == Retention::ALL || first_topic.is_some();
 
         let ReaderContext { name, leaders, .. } = &self.context;
-        let router = executor.router();
+        let router = executor.router(topic.id);
         for number in 0..topic.partitions.len() as u32 {
             let source = PartitionId::new(topic.id, number);
             let cursor = self.cursors.get(&source).copied();
@@ -168,6 +169,25 @@ impl Sources {
             };
             task.running = Some(world::spawn(reader.run(cursor.map(|offset| SourcePosition { offset, delivered }))));
         }
+    }
+
+    /// Checks that an event which an operator wants to skip is in a source, and is not read yet. Returns that source.
+    pub(crate) fn check_unread(&self, service: &ServiceInfo, event: &pb::SkipCall) -> Result<PartitionId, Refusal> {
+        let pb::SkipCall { topic, partition, offset, .. } = event;
+        if !service.topics.contains(topic) {
+            let why = format!("{topic} is no source of service {}, which reads {:?}", service.name, service.topics);
+            return Err(Refusal::rule("topic", why));
+        }
+
+        let found =
+            self.context.leaders.log.topic(topic).filter(|found| (*partition as usize) < found.partitions.len());
+        let found = found.ok_or_else(|| Refusal::rule("partition", format!("{topic}/{partition} does not exist")))?;
+        let source = PartitionId::new(found.id, *partition);
+        if self.cursors.get(&source).is_some_and(|next| offset < next) {
+            let why = format!("{} has read {topic}/{partition}/{offset} already", self.context.name);
+            return Err(Refusal::new("event-already-read", why));
+        }
+        Ok(source)
     }
 
     /// Adds events to be executed.

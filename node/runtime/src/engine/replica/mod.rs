@@ -371,6 +371,7 @@ pub(crate) fn command_of(step: &pb::Step) -> Option<&pb::CommandCause> {
         Cause::Redrive(redrive) => redrive.command.as_ref(),
         Cause::Discard(discard) => discard.command.as_ref(),
         Cause::Cancel(cancel) => cancel.command.as_ref(),
+        Cause::Skip(skip) => skip.command.as_ref(),
         Cause::Source(_) | Cause::Timer(_) | Cause::Parked(_) | Cause::Effect(_) | Cause::Schedule(_) => None,
     }
 }

@@ -87,7 +87,7 @@ impl Step {
                 Some(Link::Letter(*letter))
             }
             Cause::Parked(_) => self.content.parked_by.map(Link::Parked),
-            Cause::Command(_) | Cause::Source(_) | Cause::Schedule(_) => None,
+            Cause::Command(_) | Cause::Source(_) | Cause::Skip(_) | Cause::Schedule(_) => None,
         }
     }
 

@@ -111,7 +111,7 @@ fn outline(steps: &[(usize, Step)]) -> Vec<String> {
             Cause::Source(_) => "event",
             Cause::Redrive(_) => "redrive",
             Cause::Parked(_) => "parked",
-            Cause::Discard(_) | Cause::Cancel(_) | Cause::Schedule(_) => "other",
+            Cause::Discard(_) | Cause::Cancel(_) | Cause::Skip(_) | Cause::Schedule(_) => "other",
         };
         format!("{depth} {cause} {}", String::from_utf8_lossy(step.keys().next().unwrap_or_default()))
     };

@@ -79,8 +79,8 @@ impl Clone for AnyPartition {
 
 /// The state of a partition.
 ///
-/// **Invariant**: `hash` is the sum of the hashes of all timers, dead letters and parked inputs. It does not depend on
-/// their order.
+/// **Invariant**: `hash` is the sum of the hashes of all timers, dead letters, parked inputs and skipped events. It does not
+/// depend on their order.
 #[derive(Clone)]
 pub(crate) struct State {
     /// Encoded, so that they are small, and equal states have equal bytes.
@@ -106,6 +106,8 @@ pub(crate) struct State {
     blocked: OrdMap<Arc<str>, u64>,
     next_letter: u64,
     parked: OrdMap<Arc<str>, Vector<Arc<pb::Input>>>,
+    /// The events of sources that an operator has skipped, until they are read. Usually there are none.
+    skipped: Vector<Arc<pb::SkippedEvent>>,
     /// See [`Service::PARKS`](super::Service::PARKS).
     parks: bool,
     hash: u64,
@@ -139,6 +141,7 @@ impl State {
             blocked: OrdMap::new(),
             next_letter: 1,
             parked: OrdMap::new(),
+            skipped: Vector::new(),
             parks,
             hash: 0,
             sources: SourceProgress::default(),
@@ -263,6 +266,10 @@ impl State {
         self.parked.get(key)?.front()
     }
 
+    pub(crate) fn skipped(&self) -> impl Iterator<Item = &pb::SkippedEvent> {
+        self.skipped.iter().map(|event| &**event)
+    }
+
     /// Whether inputs of a key have to wait, because the key has a dead letter or parked inputs.
     pub(crate) fn is_blocked(&self, key: &str) -> bool {
         self.parked.contains_key(key) || self.has_letter(key)
@@ -355,7 +362,9 @@ impl State {
             Some(Cause::Discard(discard)) => self.remove_letter(discard.letter),
             Some(Cause::Cancel(cancel)) => self.remove_timer(cancel.timer),
             Some(Cause::Command(command)) => self.detach_letter(&command.id),
-            Some(Cause::Source(_) | Cause::Schedule(_)) | None => {}
+            Some(Cause::Skip(skip)) => skip.event.iter().for_each(|event| self.add_skipped(event.clone())),
+            Some(Cause::Source(source)) => self.remove_skipped(&source.topic, source.partition, source.offset),
+            Some(Cause::Schedule(_)) | None => {}
         }
 
         // Cancel timers first, because a new timer may have the name of a cancelled one.
@@ -477,6 +486,20 @@ impl State {
         }
     }
 
+    fn add_skipped(&mut self, event: pb::SkippedEvent) {
+        self.remove_skipped(&event.topic, event.partition, event.offset);
+        self.hash = self.hash.wrapping_add(hash_of("skipped", &event.encode_to_vec()));
+        self.skipped.push_back(Arc::new(event));
+    }
+
+    fn remove_skipped(&mut self, topic: &str, partition: u32, offset: u64) {
+        let is_it =
+            |event: &pb::SkippedEvent| event.offset == offset && event.partition == partition && event.topic == topic;
+        let Some(at) = self.skipped().position(is_it) else { return };
+        let event = self.skipped.remove(at);
+        self.hash = self.hash.wrapping_sub(hash_of("skipped", &event.encode_to_vec()));
+    }
+
     /// Encodes the state for a checkpoint, without the commands and without the rows of the table.
     pub(crate) fn encode(&self) -> pb::ServiceState {
         let aggregates = self.aggregates.recent().map(|(key, state)| pb::StoredAggregate {
@@ -501,6 +524,7 @@ impl State {
             letters: self.letters().cloned().collect(),
             next_letter: self.next_letter,
             parked: parked.collect(),
+            skipped: self.skipped().cloned().collect(),
             commands: None,
             hash: self.hash(),
             writer: None,
@@ -548,6 +572,7 @@ impl State {
         for parked in &encoded.parked {
             parked.inputs.iter().for_each(|input| state.park(input.clone()));
         }
+        encoded.skipped.iter().for_each(|event| state.add_skipped(event.clone()));
         state.next_timer = encoded.next_timer;
         state.next_letter = encoded.next_letter;
         state.sources.apply(encoded.sources.as_ref());

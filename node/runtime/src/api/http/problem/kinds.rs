@@ -172,6 +172,11 @@ impl ProblemKind {
     pub const DEAD_LETTER_SETTLED: Self = Self::new("dead-letter-settled", StatusCode::CONFLICT, "The dead letter is already settled",
         "It was retried or discarded before.", "Nothing is left to do.");
 
+    /// The event was read already.
+    pub const EVENT_ALREADY_READ: Self = Self::new("event-already-read", StatusCode::CONFLICT, "The event was read already",
+        "The service has passed this offset, so it cannot skip the event any more.",
+        "Check the offset: `corduroy consumers` shows the next one. If the event has become a dead letter, discard that.");
+
     /// The group has members.
     pub const GROUP_NOT_EMPTY: Self = Self::new("group-not-empty", StatusCode::CONFLICT, "The group has members",
         "Their next commits would undo the change.", "Stop them, and wait until `corduroy groups list` shows the group as empty.");
@@ -291,6 +296,7 @@ const KINDS: &[ProblemKind] = &[
     ProblemKind::UNKNOWN_CURSOR,
     ProblemKind::METHOD_NOT_ALLOWED,
     ProblemKind::DEAD_LETTER_SETTLED,
+    ProblemKind::EVENT_ALREADY_READ,
     ProblemKind::GROUP_NOT_EMPTY,
     ProblemKind::OFFSET_MISMATCH,
     ProblemKind::OUT_OF_SEQUENCE,

@@ -69,8 +69,12 @@ impl Executor {
         Some(self.execute_again(redrive, &input, None, Some(&letter)))
     }
 
-    /// Sets the time of the next automatic retry of a dead letter, if it has one left.
+    /// Sets the time of the next automatic retry of a dead letter, if it has one left. A skipped event has none.
     pub(crate) fn with_retry_time(&self, letter: pb::DeadLetter) -> pb::DeadLetter {
+        if letter.reason == DeadLetterKind::Skipped.name() {
+            return letter;
+        }
+
         let delay = usize::try_from(letter.redriven).ok().and_then(|redriven| self.auto_redrive.get(redriven));
         let micros = |delay: &Duration| u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
         let again = delay.map_or(0, |delay| letter.last.saturating_add(micros(delay)));

@@ -4,7 +4,11 @@
 //! **Invariant**: a dead letter that an operator has made is not redriven automatically.
 use super::{Executor, StepResult, dead_letters::shortened, input_of_effect, plain_answer};
 use crate::service::{DeadLetterKind, Refusal, is_declared_schedule};
+use corduroy_log::PartitionId;
 use corduroy_proto::runtime::{self as pb, step::Cause};
+
+/// Skipped events of a partition that are not read yet, at most. Each event of a source is compared with all of them.
+const MAX_SKIPPED: usize = 1000;
 
 impl Executor {
     /// Refuses a command without asking the rules.
@@ -45,6 +49,27 @@ impl Executor {
             ..pb::Step::default()
         });
         StepResult::Added
+    }
+
+    /// Notes that an unread event of `source` becomes a dead letter. Only routers that are created afterwards know that.
+    pub(crate) fn skip(&mut self, cause: pb::CommandCause, source: PartitionId, call: pb::SkipCall) -> StepResult {
+        if self.state.skipped().count() >= MAX_SKIPPED {
+            let why = format!(
+                "{MAX_SKIPPED} skipped events are not read yet: resume the service, and let it pass them first"
+            );
+            return self.refuse(cause, Refusal::rule("offset", why));
+        }
+
+        let command_id = self.add_command(&cause);
+        let pb::SkipCall { topic, partition, offset, reason } = call;
+        let why = shortened(format!("skipped by {}: {reason}", operator_of(&cause)));
+        let event = Some(pb::SkippedEvent { topic, topic_id: source.topic(), partition, offset, why });
+        self.answer_only(Cause::Skip(pb::Skip { event, command: Some(cause) }), command_id, Ok(()))
+    }
+
+    /// Whether the draft has a step of [`Executor::skip`].
+    pub(crate) fn has_new_skip(&self) -> bool {
+        self.draft.steps.iter().any(|step| matches!(step.cause, Some(Cause::Skip(_))))
     }
 }
 

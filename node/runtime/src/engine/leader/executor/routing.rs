@@ -2,7 +2,7 @@
 //! partition. That needs no state, so it runs in the task that reads the source, in parallel with the leader loop.
 use super::{Executor, STEP_BYTES, largest_input};
 use crate::{
-    service::{AnyService, Place, Unreadable, text_key},
+    service::{AnyService, DeadLetterKind, Place, Unreadable, text_key},
     telemetry::trace::TraceContext,
 };
 use corduroy_log::{NewRecord, Record, world::panic_message};
@@ -13,7 +13,7 @@ use std::{
     sync::Arc,
 };
 
-/// Routes the events of all sources of one partition.
+/// Routes the events of one topic for one partition.
 pub(crate) type Router = Arc<dyn Fn(pb::SourceCause, Record) -> RoutedEvent + Send + Sync>;
 
 /// What an event of a source means for a partition.
@@ -27,15 +27,22 @@ pub(crate) struct RoutedEvent {
     pub can_wait: bool,
 }
 
-/// An event that cannot be routed. It becomes a dead letter.
+/// An event that is skipped, or cannot be routed. It becomes a dead letter.
 pub(crate) struct UnroutedEvent {
     pub event: Box<pb::Input>,
+    pub kind: DeadLetterKind,
     pub why: String,
 }
 
 impl RoutedEvent {
     /// `quarter` is a quarter of the maximum size of a log entry.
-    fn unrouted(source: pb::SourceCause, mut record: NewRecord, why: String, quarter: u64) -> Self {
+    fn unrouted(
+        source: pb::SourceCause,
+        mut record: NewRecord,
+        kind: DeadLetterKind,
+        why: String,
+        quarter: u64,
+    ) -> Self {
         // Unlike an event, a state can be larger than a log entry. Its dead letter then has only the key.
         if source.is_state && record.encoded_len() as u64 > quarter {
             record = NewRecord { key: record.key.take(), ..NewRecord::null() };
@@ -44,7 +51,7 @@ impl RoutedEvent {
         let key = text_key(&record).to_owned();
         let event = pb::Input { key, source: Some(source.clone()), event: Some(record), ..pb::Input::default() };
         let bytes = size_of_input(&event);
-        RoutedEvent { source, inputs: Err(UnroutedEvent { event: Box::new(event), why }), bytes, can_wait: false }
+        RoutedEvent { source, inputs: Err(UnroutedEvent { event: Box::new(event), kind, why }), bytes, can_wait: false }
     }
 }
 
@@ -56,15 +63,25 @@ pub(super) struct Commands {
 }
 
 impl Executor {
-    pub(crate) fn router(&self) -> Router {
+    /// Creates the router for the topic with this id. It knows only the events that are skipped by now.
+    pub(crate) fn router(&self, topic_id: u32) -> Router {
+        let skipped: Vec<_> = self.state.skipped().filter(|event| event.topic_id == topic_id).cloned().collect();
         let service = self.service.clone();
         let place = self.place.clone();
         let quarter = self.input_limit;
-        Arc::new(move |source, record: Record| {
+
+        Arc::new(move |source: pb::SourceCause, record: Record| {
             let record = NewRecord::from(record);
+            // The function of the source must not see a skipped event, because it may be what crashes.
+            let skip =
+                skipped.iter().find(|event| event.partition == source.partition && event.offset == source.offset);
+            if let Some(skip) = skip.filter(|_| !source.is_state) {
+                return RoutedEvent::unrouted(source, record, DeadLetterKind::Skipped, skip.why.clone(), quarter);
+            }
+
             match route(&*service, &place, quarter, &source, &record) {
                 Ok(Commands { inputs, bytes, can_wait }) => RoutedEvent { source, inputs: Ok(inputs), bytes, can_wait },
-                Err(Unreadable(why)) => RoutedEvent::unrouted(source, record, why, quarter),
+                Err(Unreadable(why)) => RoutedEvent::unrouted(source, record, DeadLetterKind::Invalid, why, quarter),
             }
         })
     }

@@ -648,3 +648,19 @@ fn declared_schedule_cannot_be_cancelled() {
     assert!(matches!(&refusal, Some(answer::Outcome::Refusal(why)) if why.detail.contains("declares")), "{refusal:?}");
     assert_eq!(executor.state().timers().count(), 1);
 }
+
+#[test]
+fn skipped_event_is_in_the_state_until_it_is_read() {
+    let mut executor = executor_of(Sums);
+    let before = executor.state().hash();
+    let call = pb::SkipCall { topic: "peer".into(), partition: 0, offset: 1, reason: "it crashes".into() };
+    executor.skip(client(1), PartitionId::new(0, 0), call);
+    assert_ne!(executor.state().hash(), before);
+
+    let restored = State::decode::<Sums>(&executor.state().encode(), None).expect("a valid state");
+    executor.replace_state(restored);
+    deliver(&mut executor, &record(0, 2));
+    assert_eq!(executor.state().skipped().count(), 1);
+    deliver(&mut executor, &record(1, 13));
+    assert_eq!((executor.state().skipped().count(), executor.state().letters().count()), (0, 1));
+}
