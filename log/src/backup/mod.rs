@@ -32,7 +32,7 @@ mod unpack;
 
 pub use copy::{BackupOptions, BackupSource, BackupSummary, back_up};
 #[doc(hidden)]
-pub use replay::{BackupReplay, ReplayFailure};
+pub use replay::{BackupReplay, ReplayFailure, ReplayedLog};
 pub use restore::{RestoreRequest, RestoreSummary, restore};
 pub use source::RestoreSource;
 

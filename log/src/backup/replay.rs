@@ -10,14 +10,19 @@ use super::{
 use crate::{
     cluster::Map,
     decoding::ServiceFault,
-    id::PartitionId,
+    id::{Offset, PartitionId},
     partition::{
         AppliedState, Checkpoints, FoldOptions, Machine, Owner, ReceivedSnapshot, checkpoint::has_whole_history,
         fold::SnapshotError,
     },
     world::{Disk, Halter, OnHalt},
 };
-use std::{path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    path::Path,
+    sync::Arc,
+};
 
 /// An open backup. Its methods block their thread while they read files.
 pub struct BackupReplay {
@@ -52,23 +57,41 @@ impl BackupReplay {
         all.filter(|(topic, _)| self.map.topics[*topic].service.as_deref() == Some(topic))
     }
 
-    /// Applies the base and the entries of one of the [partitions](Self::partitions), up to the first that the machine cannot apply.
+    /// The partitions of a topic. None if the backup does not have it.
+    pub fn partitions_of(&self, topic: &str) -> impl Iterator<Item = PartitionId> {
+        self.map.partitions().filter(move |(_, name, _)| *name == topic).map(|(id, ..)| id)
+    }
+
+    /// The name of the topic of a partition. `None`: it was deleted.
+    pub fn topic_of(&self, partition: PartitionId) -> Option<&str> {
+        self.map.partitions().find(|(id, ..)| *id == partition).map(|(_, name, _)| name)
+    }
+
+    /// The services that share a node with one of these.
+    pub fn services_beside(&self, services: &[&str]) -> BTreeSet<&str> {
+        let nodes = self.map.nodes.values().filter(|node| self.map.is_active(node.id));
+        let shared = nodes.filter(|node| node.services.iter().any(|name| services.contains(&name.as_str())));
+        shared.flat_map(|node| &node.services).map(String::as_str).collect()
+    }
+
+    /// Applies the base and the entries of a partition, up to the first that the machine cannot apply.
     ///
     /// # Errors
     /// The backup is damaged, or the base cannot be written.
     pub async fn apply(
         &self,
-        (topic, id): (&str, PartitionId),
-        mut machine: Box<dyn Machine>,
+        topic: &str,
+        id: PartitionId,
+        mut machine: Option<Box<dyn Machine>>,
         progress: Progress<'_>,
-    ) -> Result<Result<(), ReplayFailure>, BackupError> {
+    ) -> Result<Result<ReplayedLog, ReplayFailure>, BackupError> {
         let options = self.map.topics[topic].options();
         let Some(mut log) = self.source.log(id, options, |_| true).filter(|log| !log.is_skipped) else {
             return Ok(Err(ReplayFailure::NotInBackup));
         };
 
-        machine.set_scratch_tables(&self.checkpoints.scratch_tables(id));
-        let applied = AppliedState::new(options, Some(machine));
+        machine.iter_mut().for_each(|machine| machine.set_scratch_tables(&self.checkpoints.scratch_tables(id)));
+        let applied = AppliedState::new(options, machine);
         // Receive the base without the state machine, which may not need the state in it.
         let receiver = Arc::new(AppliedState::new(options, None));
 
@@ -94,8 +117,21 @@ impl BackupReplay {
         }
 
         self.checkpoints.forget(id).await.map_err(failed("cannot remove the base of", &log.path))?;
-        Ok(applied.service_fault().map_or(Ok(()), |fault| Err(fault.clone().into())))
+        let replayed = ReplayedLog {
+            offsets: applied.start()..applied.end(),
+            sources: applied.source_offsets().into_iter().collect(),
+        };
+        Ok(applied.service_fault().map_or(Ok(replayed), |fault| Err(fault.clone().into())))
     }
+}
+
+/// A partition at the end of its log in a backup.
+#[derive(Clone, Debug)]
+pub struct ReplayedLog {
+    /// The records that it keeps.
+    pub offsets: Range<Offset>,
+    /// If it belongs to a service: the next offset to read in each of its sources.
+    pub sources: BTreeMap<PartitionId, Offset>,
 }
 
 /// Why a state machine has not reached the end of its log in a backup.

@@ -9,6 +9,7 @@ mod large_aggregates;
 mod log_time;
 mod operators;
 mod projections;
+mod rehearsals;
 mod retention;
 mod sessions;
 mod starts;

@@ -1,7 +1,16 @@
 //! What operators do with a service whose rules fail, and what its clients see then.
 use corduroy_log::{Config, NewRecord, NewTopic, backup::RestoreSource, testing::SimCluster};
 use corduroy_proto::runtime::{self as pb, query_call::What};
-use corduroy_runtime::{Registry, calls::{CommandError, CommandOptions, PartitionOffset, Services}, config::{ServiceConfig, StateLimits}, service::{At, CommandId, Consistency, Contract as _, Decide, Effect, Head, Input, Job, Refusal, Service, Sources, contract, Start}, testing::{ServiceSim, SimServices}};
+use corduroy_runtime::{
+    Registry,
+    calls::{CommandError, CommandOptions, PartitionOffset, Services},
+    config::{ServiceConfig, StateLimits},
+    service::{
+        At, CommandId, Consistency, Contract as _, Decide, Effect, Head, Input, Job, Refusal, Service, Sources, Start,
+        contract,
+    },
+    testing::{ServiceSim, SimServices},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     sync::{

@@ -12,7 +12,7 @@ use crate::{
         },
         replica::{
             Observer,
-            rehearsal::{Rehearsal, RehearsalResult},
+            rehearsal::{KeptOffsets, Rehearsal, RehearsalResult},
         },
         start::ReadPage,
     },
@@ -32,7 +32,7 @@ use corduroy_proto::{
 use prost::Message;
 use std::{
     any::Any,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     path::Path,
     sync::{Arc, OnceLock},
@@ -451,34 +451,73 @@ impl Registry {
         }
     }
 
-    /// Applies the logs of a backup to these services, as a new node would, and compares the states with the hashes in the logs.
-    /// It calls neither `decide` nor effects. The state of one partition at a time is in memory. Blocks its thread.
+    /// Applies the logs of a backup to these services, as a new node would, and compares the states with the hashes in the logs. Then
+    /// checks that they can read their timers, effects, dead letters and sources. It calls neither `decide` nor effects. Blocks its
+    /// thread.
+    ///
+    /// A service that runs beside these in the backup, and is neither here nor in `removed`, has a result with a failure.
     ///
     /// # Errors
     /// The backup is damaged, or has none of these services.
-    pub async fn rehearse(&self, dir: &Path, progress: Progress<'_>) -> Result<Vec<RehearsalResult>, BackupError> {
+    pub async fn rehearse(
+        &self,
+        dir: &Path,
+        removed: &[String],
+        progress: Progress<'_>,
+    ) -> Result<Vec<RehearsalResult>, BackupError> {
         let scratch = tempfile::tempdir()
             .map_err(|error| BackupError::Refused(format!("cannot create a temporary directory: {error}")))?;
         let backup = BackupReplay::open(&Env::real().disk, dir, scratch.path())?;
 
+        let stored: BTreeSet<&str> = backup.partitions().map(|(service, _)| service).collect();
+        if !self.hosts.keys().any(|name| stored.contains(name)) {
+            let names = self.names();
+            return Err(BackupError::Refused(format!(
+                "nothing to rehearse: the backup has the services {:?}, and this program {names:?}",
+                Vec::from_iter(stored)
+            )));
+        }
+
+        let kept = self.read_sources(&backup, progress).await?;
+        let beside = backup.services_beside(&self.names());
         let mut results = Vec::new();
         for (service, id) in backup.partitions() {
             if let Some(host) = self.host(service) {
                 let rehearsal = Rehearsal::new(host.service.clone(), id.partition());
-                results.push(rehearsal.run(&backup, service, id, progress).await?);
+                let mut result = rehearsal.run(&backup, id, &self.effects, &kept, progress).await?;
+                result.warnings.extend(describe_other_partitions(host, &backup));
+                results.push(result);
+            } else if beside.contains(service) && !removed.iter().any(|name| name == service) {
+                results.push(RehearsalResult::of_lost_service(service, id.partition()));
             }
         }
 
-        if results.is_empty() {
-            let mut found: Vec<_> = backup.partitions().map(|(service, _)| service).collect();
-            found.dedup();
-            return Err(BackupError::Refused(format!(
-                "nothing to rehearse: the backup has the services {found:?}, and this program {:?}",
-                self.names()
-            )));
-        }
+        let new = self.hosts.values().filter(|host| !stored.contains(host.name()));
+        results.extend(new.map(|host| RehearsalResult::of_new_service(host.service.info(), &backup, &kept)));
         Ok(results)
     }
+
+    /// Finds the offsets that the sources of these services keep in a backup.
+    async fn read_sources(&self, backup: &BackupReplay, progress: Progress<'_>) -> Result<KeptOffsets, BackupError> {
+        let topics: BTreeSet<&String> = self.hosts.values().flat_map(|host| host.listens()).collect();
+
+        let mut kept = KeptOffsets::new();
+        for topic in topics {
+            for id in backup.partitions_of(topic) {
+                kept.extend(backup.apply(topic, id, None, progress).await?.map(|log| (id, log.offsets)));
+            }
+        }
+        Ok(kept)
+    }
+}
+
+/// Warns if a service declares another number of partitions than its topic has in a backup.
+fn describe_other_partitions(host: &ServiceHost, backup: &BackupReplay) -> Option<String> {
+    let name = host.name();
+    let declared = host.partitions;
+    let actual = backup.partitions_of(name).count();
+    (declared as usize != actual)
+        .then(|| format!("{name} is declared with {declared} partitions, but its topic keeps its {actual}"))
 }
 
 fn refuse(why: String) -> Result<(), ConfigError> {

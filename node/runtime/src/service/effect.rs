@@ -1,7 +1,7 @@
 //! *Effects*, the calls to the outside that a service asks for: their types, their retry rules, and the functions that carry them out.
 //!
 //! The log stores a pending effect as a timer that is due at its next attempt. `engine/leader/effects.rs` runs the attempts.
-use super::{Contract, Storable, Timestamp};
+use super::{CodecError, Contract, Storable, Timestamp};
 use crate::telemetry::trace::TraceContext;
 use bytes::Bytes;
 use corduroy_proto::runtime as pb;
@@ -150,6 +150,7 @@ pub(crate) fn with_causes(error: &dyn Error) -> String {
     error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {}", with_causes(cause)))
 }
 
+const NO_FUNCTION: &str = "it has no function: add one with `App::effect`";
 /// The pause between attempts doubles up to this.
 const MAX_BACKOFF: Duration = Duration::from_hours(1);
 
@@ -165,6 +166,8 @@ pub(crate) struct EffectFunction {
     pub(crate) attempts: u32,
     pub(crate) concurrency: usize,
     pub(crate) type_name: &'static str,
+    /// Checks that the stored data of an effect decodes.
+    pub(crate) check: fn(&[u8]) -> Result<(), CodecError>,
     backoff: Duration,
     fallback: fn(&[u8], &str) -> Option<Bytes>,
 }
@@ -201,6 +204,7 @@ impl EffectFunction {
             attempts: E::ATTEMPTS,
             concurrency: E::CONCURRENCY,
             type_name: std::any::type_name::<E>(),
+            check: |data| E::from_stored(data).map(drop),
             backoff: E::BACKOFF,
             fallback: |data, why| Some(E::from_stored(data).ok()?.fallback(why)?.to_stored_checked().ok()?.into()),
         }
@@ -209,11 +213,12 @@ impl EffectFunction {
     /// For an effect that this build has no function for. It is retried, because the next leader may have one.
     pub(crate) fn missing() -> Self {
         EffectFunction {
-            call: Arc::new(|_, _| Box::pin(async { Err("it has no function: add one with `App::effect`".into()) })),
+            call: Arc::new(|_, _| Box::pin(async { Err(NO_FUNCTION.into()) })),
             timeout: Duration::from_secs(1),
             attempts: 12,
             concurrency: 16,
             type_name: "",
+            check: |_| Err(CodecError::new(NO_FUNCTION)),
             backoff: Duration::from_secs(1),
             fallback: |_, _| None,
         }
