@@ -75,6 +75,20 @@ pub fn spawn_blocking<T: Send + 'static>(
     }
 }
 
+/// Runs a function that may block, on the calling thread. The other tasks of this thread move to another one, so they go on even if the
+/// function never returns. That needs tokio's runtime with several threads. Otherwise, and in a simulation, they wait.
+pub fn block_in_place<T>(function: impl FnOnce() -> T) -> T {
+    match simulation() {
+        Some(_) => function(),
+        None => real::tasks::block_in_place(function),
+    }
+}
+
+/// The number of threads that run the tasks of the caller's runtime.
+pub fn workers() -> usize {
+    simulation().map_or_else(real::tasks::workers, |_| 1)
+}
+
 /// Why a task has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TaskError {

@@ -1,4 +1,4 @@
-//! `examples/counter` with timers and a source, which can become dead letters, with protobuf, and with a metric of its own.
+//! `examples/counter` with timers and a source, which can become dead letters, with rules that hang or abort, with protobuf, and with a metric of its own.
 use corduroy::{
     calls::{CommandOptions, id_of_key},
     prelude::*,
@@ -6,6 +6,7 @@ use corduroy::{
     tokio::task::JoinSet,
 };
 use serde::{Deserialize, Serialize};
+use std::hint::black_box;
 
 /// The state of one counter.
 #[derive(Clone, PartialEq, prost::Message, Serialize)]
@@ -36,11 +37,31 @@ struct Counter;
 
 contract!(Counter { name: "counter", command: Add, event: Added, state: Count });
 
+/// Does not return, if the name of the counter says so for this rule.
+fn misbehave(rule: &str, name: &str) {
+    match name.strip_prefix(rule) {
+        Some("-hangs") => loop {
+            std::thread::park();
+        },
+        Some("-aborts") => std::process::abort(),
+        Some("-overflows") => _ = overflow(0),
+        _ => {}
+    }
+}
+
+fn overflow(depth: u64) -> u64 {
+    if black_box(true) { black_box(overflow(depth + 1)) + 1 } else { depth }
+}
+
 impl Aggregate for Counter {
     fn decide(&self, count: &Count, Add { amount, after }: Add, cx: &mut Decide<Self>) -> Result<(), Refusal> {
         if after > 0 {
             cx.timer(format!("add {amount}")).after(Duration::from_secs(after.into()), Add { amount, after: 0 });
-        } else if count.value + amount < 0 {
+            return Ok(());
+        }
+
+        misbehave("decide", cx.key());
+        if count.value + amount < 0 {
             return Err(Refusal::new("out-of-range", format!("cannot add {amount} to {}", count.value)));
         } else {
             cx.emit(Added { amount });
@@ -49,7 +70,10 @@ impl Aggregate for Counter {
     }
 
     fn sources(&self, on: &mut Sources<Self>) {
-        on.topic::<Add>("additions", Start::Earliest, |add, to| to.send(add.key, add.data));
+        on.topic::<Add>("additions", Start::Earliest, |add, to| {
+            misbehave("source", &add.key);
+            to.send(add.key, add.data);
+        });
     }
 
     fn evolve(count: &mut Count, event: &Added) {

@@ -36,6 +36,7 @@ mod repair;
 mod retention;
 mod security;
 mod streams;
+mod stuck_rules;
 mod teams;
 mod upgrade;
 mod views;

@@ -50,7 +50,7 @@ pub(super) struct Filter {
     /// Only dead letters of this service.
     #[arg(long, value_name = "NAME")]
     service: Option<String>,
-    /// Only dead letters with this reason: refused, invalid, fault, exhausted, expired, undeliverable or skipped.
+    /// Only dead letters with this reason: refused, invalid, fault, exhausted, expired, undeliverable, skipped or stuck.
     #[arg(long, value_name = "REASON")]
     reason: Option<String>,
     /// Only dead letters with this event key.

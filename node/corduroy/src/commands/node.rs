@@ -150,6 +150,8 @@ pub(super) fn run(args: Args, app: &App) -> Result<(), Failure> {
     });
 
     let outcome = block_on(async move {
+        signals::delay_aborts().map_err(|error| Failure::start(format!("cannot watch for aborts: {error}")))?;
+
         let mut was_stopped = false;
         let end = async {
             tokio::select! {

@@ -149,6 +149,8 @@ pub struct ServiceConfig {
     pub auto_redrive: Vec<Duration>,
     /// Time limit of a request to a service.
     pub timeout: Duration,
+    /// Time after which a rule that has not returned is given up.
+    pub rule_timeout: Duration,
     /// Delay before a service reads a source from another replica. Each failure doubles it, up to 256 times this value.
     pub backoff: Duration,
     /// Replicas per partition of a new service, which starts when that many nodes run it. `None`: three, or fewer if the cluster
@@ -165,6 +167,8 @@ impl Default for ServiceConfig {
             auto_redrive: Vec::new(),
             // Enough for a saga with its compensations, even if a leader is lost meanwhile.
             timeout: Duration::from_secs(30),
+            // Two attempts fit into the time limit of a request.
+            rule_timeout: Duration::from_secs(10),
             backoff: Duration::from_millis(50),
             replication: None,
             listed_nodes: BTreeMap::new(),

@@ -130,7 +130,8 @@ fn timing(reader: &mut SettingsReader) -> Timing {
 }
 
 fn services(reader: &mut SettingsReader) -> ServiceConfig {
-    let ServiceConfig { keep, auto_redrive, timeout, backoff, mut listed_nodes, .. } = ServiceConfig::default();
+    let ServiceConfig { keep, auto_redrive, timeout, rule_timeout, backoff, mut listed_nodes, .. } =
+        ServiceConfig::default();
     for node in reader.flags.nodes.iter().flatten() {
         for service in node.services.iter().flatten().collect::<BTreeSet<_>>() {
             *listed_nodes.entry(service.clone()).or_default() += 1;
@@ -146,6 +147,7 @@ fn services(reader: &mut SettingsReader) -> ServiceConfig {
         },
         auto_redrive: reader.times("dead_letters.auto_redrive", auto_redrive, ms(100)..=YEAR),
         timeout: reader.time("gateway.timeout", timeout, ms(1_000)..=HOUR),
+        rule_timeout: reader.time("timing.rule_timeout", rule_timeout, ms(500)..=HOUR),
         backoff: reader.time("ingest.backoff", backoff, ms(1)..=ms(60_000)),
         replication: reader.optional("replication", 1..=9),
         listed_nodes,

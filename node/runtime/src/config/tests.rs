@@ -90,7 +90,7 @@ fn every_limit_and_time_can_be_set_in_file_and_environment() {
         assert!(refusal.starts_with(&format!("{key} = \"?\" (from {variable}): ")), "{refusal}");
         tested += 1;
     }
-    assert_eq!(tested, 30);
+    assert_eq!(tested, 31);
 
     let text = "[limits]\nhot_tail_total = \"1GiB\"\nindex_cache = \"64MiB\"\ncheckpoint = \"8MiB\"\n\
                 [timing]\ncheckpoint_interval = \"20s\"\n";

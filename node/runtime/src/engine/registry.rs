@@ -9,6 +9,7 @@ use crate::{
             loop_monitor::{LoopMonitor, LoopStatus},
             pause::PauseFlag,
             time::TimeFloor,
+            watchdog::Watchdog,
         },
         replica::{
             Observer,
@@ -62,6 +63,7 @@ pub struct Registry {
     pub(crate) config: ServiceConfig,
     pub(crate) max_ages: BTreeMap<&'static str, Duration>,
     pub(crate) loops: LoopMonitor,
+    pub(crate) watchdog: Arc<Watchdog>,
     /// Names of the services that this node runs.
     enabled: Arc<OnceLock<Vec<&'static str>>>,
     log: Arc<OnceLock<Log>>,
@@ -323,6 +325,11 @@ impl Registry {
             return Ok(answer.encode_to_vec().into());
         }
 
+        if let Some(service_call::What::Suspect(suspect)) = call.what {
+            self.watchdog.add(suspect);
+            return Ok(Bytes::new());
+        }
+
         let service = call.service.clone();
         let answer = self.execute(call).await;
         Ok(fit_for_peer(&service, answer).encode_to_vec().into())
@@ -342,7 +349,9 @@ impl Registry {
                 host.take_objection(call.partition, objection);
                 pb::ServiceAnswer::default()
             }
-            Some(service_call::What::Group(_)) | None => unavailable("the call is empty".into()),
+            Some(service_call::What::Group(_) | service_call::What::Suspect(_)) | None => {
+                unavailable("the call is empty".into())
+            }
         }
     }
 
@@ -357,6 +366,7 @@ impl Registry {
             host.clone().start(Arc::new(LeaderContext {
                 log: log.clone(),
                 loops: self.loops.clone(),
+                watchdog: self.watchdog.clone(),
                 config: self.config.clone(),
                 max_age: self.max_ages.get(host.name()).copied(),
                 time_floor: self.time_floor.clone(),

@@ -9,6 +9,7 @@ mod cluster_key;
 mod join;
 pub mod os;
 pub mod signals;
+mod stuck_rules;
 
 use crate::{
     api::{
@@ -536,6 +537,7 @@ impl Node {
         );
 
         self.shared.monitor().observations.history.load(&config.log.dir);
+        self.threads.spawn(stuck_rules::StuckRules::load(self.shared.registry(), &log, &config.log.dir).run());
         self.shared.services().start(&log);
         let groups = self.shared.registry().groups().expect("the registry has the log");
         let shared = self.shared.clone();

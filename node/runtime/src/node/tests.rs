@@ -28,6 +28,8 @@ use tokio::{
 };
 
 const CLUSTER: &str = "01920000-0000-7000-8000-000000000001";
+/// A note whose decision takes three seconds.
+const SLOW_NOTE: &str = "slow";
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Stores a text for each key. An empty one is a fault. `N` selects its name and sources.
@@ -60,9 +62,10 @@ impl<const N: usize> Service for Notes<N> {
     }
 
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
-        match input.command.is_empty() {
-            true => cx.fault("an empty note"),
-            false => cx.emit(input.command.clone()),
+        match input.command.as_str() {
+            "" => cx.fault("an empty note"),
+            SLOW_NOTE => std::thread::sleep(Duration::from_secs(3)),
+            _ => cx.emit(input.command.clone()),
         }
         Ok(())
     }
@@ -189,7 +192,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 /// Shows the effect of some settings on a real node.
 type Effect = (&'static [&'static str], fn() -> BoxFuture<'static, ()>);
 
-const EFFECTS: [Effect; 14] = [
+const EFFECTS: [Effect; 15] = [
     (&["cluster_id", "node_id", "data", "insecure_dev", "nodes", "nodes.id", "nodes.peer"], || Box::pin(identity())),
     (&["listen.http", "listen.grpc", "listen.peer", "listen.admin", "nodes.http", "nodes.grpc", "nodes.admin"], || {
         Box::pin(addresses())
@@ -204,6 +207,7 @@ const EFFECTS: [Effect; 14] = [
     (&["limits.state"], || Box::pin(state_limit())),
     (&["gateway.names"], || Box::pin(host_names())),
     (&["gateway.timeout"], || Box::pin(request_timeout())),
+    (&["timing.rule_timeout"], || Box::pin(rule_timeout())),
     (&["shutdown_timeout"], || Box::pin(shutdown_timeout())),
     (&["logs.file", "logs.size"], || Box::pin(log_file())),
 ];
@@ -314,6 +318,17 @@ async fn host_names() {
     let running = Settings::new().with("gateway.names", "notes.example").start().await;
     assert!(running.get("notes.example", "/unknown").await.starts_with("HTTP/1.1 404"));
     assert!(running.get("other.example", "/unknown").await.starts_with("HTTP/1.1 421"));
+    running.stop().await;
+}
+
+async fn rule_timeout() {
+    let running = Settings::new().with("timing.rule_timeout", "1s").start().await;
+    let refused = running.send("a", SLOW_NOTE).await.expect_err("the decision takes too long").to_string();
+    assert!(refused.contains("has not returned within 1s"), "{refused}");
+
+    // The abandoned leaders must not take the mailbox away when their rules return.
+    until("the rules have returned", || running.node.shared.registry().watchdog.stuck_threads() == 0).await;
+    running.send("a", "quick").await.expect("the service works");
     running.stop().await;
 }
 

@@ -29,11 +29,21 @@ pub enum DeadLetterKind {
     Undeliverable,
     /// An operator has skipped the event.
     Skipped,
+    /// A rule has not returned for the input: it has hung, or has ended the process.
+    Stuck,
 }
 
 impl DeadLetterKind {
-    pub(crate) const ALL: [Self; 7] =
-        [Self::Refused, Self::Invalid, Self::Fault, Self::Exhausted, Self::Expired, Self::Undeliverable, Self::Skipped];
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Refused,
+        Self::Invalid,
+        Self::Fault,
+        Self::Exhausted,
+        Self::Expired,
+        Self::Undeliverable,
+        Self::Skipped,
+        Self::Stuck,
+    ];
 
     /// The name in the log and in the API, such as `expired`.
     pub fn name(self) -> &'static str {
@@ -45,6 +55,7 @@ impl DeadLetterKind {
             Self::Expired => "expired",
             Self::Undeliverable => "undeliverable",
             Self::Skipped => "skipped",
+            Self::Stuck => "stuck",
         }
     }
 }

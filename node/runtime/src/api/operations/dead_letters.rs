@@ -210,7 +210,7 @@ fn unknown(id: &str) -> Problem {
 struct Filter {
     /// Only those of this service.
     service: Option<String>,
-    /// `refused`, `invalid`, `fault`, `exhausted`, `expired`, `undeliverable` or `skipped`.
+    /// `refused`, `invalid`, `fault`, `exhausted`, `expired`, `undeliverable`, `skipped` or `stuck`.
     reason: Option<String>,
     /// Only those with this event key.
     key: Option<String>,

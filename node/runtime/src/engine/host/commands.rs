@@ -11,7 +11,7 @@ use corduroy_log::{
     world::{self, Instant},
 };
 use corduroy_proto::runtime::{self as pb, answer, command_call::What, service_answer::Outcome};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
 /// How often a waiting caller re-checks that this node still leads.
@@ -40,17 +40,20 @@ impl ServiceHost {
             return pb::ServiceAnswer { outcome: Some(Outcome::Held(true)) };
         }
 
-        let Ok(permit) = local.queue.clone().try_acquire_owned() else {
+        let queue = local.queue();
+        let Ok(permit) = queue.clone().try_acquire_owned() else {
             let why = format!("{service}/{partition}: the queue of {MAX_WAITING_COMMANDS} commands is full");
             return pb::ServiceAnswer { outcome: Some(Outcome::Busy(why)) };
         };
         let timeout = Duration::from_micros(call.time_limit);
         let (waiter, answer) = oneshot::channel();
-        if local.replica.send(LeaderMessage::Command { call, waiter, permit }).is_err() {
+        if local.send(LeaderMessage::Command { call, waiter, permit }).is_err() {
             return self.not_leader(partition);
         }
 
-        self.await_answer(partition, answer, timeout).await
+        // A new mailbox means that the leader has started again. If a rule has hung, the old one never answers.
+        let still_leads = || self.leads(partition) && Arc::ptr_eq(&queue, &local.queue());
+        self.await_answer(partition, answer, timeout, still_leads).await
     }
 
     /// Waits for the answer of the leader. The outcome is unknown if the time is up, or if the leader changes first.
@@ -59,6 +62,7 @@ impl ServiceHost {
         partition: u32,
         mut answer: oneshot::Receiver<pb::ServiceAnswer>,
         timeout: Duration,
+        still_leads: impl Fn() -> bool,
     ) -> pb::ServiceAnswer {
         let service = self.name();
         let began = Instant::now();
@@ -80,7 +84,7 @@ impl ServiceHost {
                 }
                 // A leader that stops still answers its callers, so wait for one more interval after the leadership has ended.
                 Err(_) if has_led => {
-                    has_led = self.leads(partition);
+                    has_led = still_leads();
                     continue;
                 }
                 _ => unknown_outcome(format!("{service}/{partition} got another leader before it answered")),

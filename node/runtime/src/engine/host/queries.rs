@@ -33,7 +33,7 @@ impl ServiceHost {
 
     /// The largest aggregate that the replica on this node has written lately.
     pub(crate) fn largest_aggregate(&self, partition: u32) -> Option<AggregateSize> {
-        self.local_replica(partition)?.replica.with_state(State::largest_aggregate)
+        self.local_replica(partition)?.with_state(State::largest_aggregate)
     }
 
     async fn find_answer(&self, partition: u32, call: pb::QueryCall) -> Result<pb::QueryAnswer, LogError> {
@@ -80,7 +80,7 @@ fn read_open(
     local: Option<&LocalReplica>,
     read: impl FnOnce(&Replica<LeaderMessage>) -> pb::QueryAnswer,
 ) -> Result<pb::QueryAnswer, LogError> {
-    let answer = local.and_then(|LocalReplica { replica, .. }| Some(read(replica)).filter(|_| !replica.is_closed()));
+    let answer = local.and_then(|replica| Some(read(replica)).filter(|_| !replica.is_closed()));
     answer.ok_or_else(|| LogError::Unavailable("no replica on this node".into()))
 }
 

@@ -6,7 +6,7 @@
 use crate::{
     config::StateLimits,
     engine::{
-        leader::{LeaderContext, LeaderMessage, MAX_WAITING_COMMANDS, run_leader},
+        leader::{LeaderContext, LeaderMessage, run_leader},
         replica::{Observer, Replica, ReplicaMachine, builds::build_of},
     },
     service::{AnyService, state::State},
@@ -20,7 +20,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock},
     time::Duration,
 };
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 /// Time limit of an objection. If it is lost, the next batch causes another one.
 const OBJECTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,11 +35,7 @@ pub(crate) struct ServiceHost {
 }
 
 /// An open replica.
-pub(super) struct LocalReplica {
-    pub replica: Arc<Replica<LeaderMessage>>,
-    /// The free places in the queue of commands for its leader.
-    pub queue: Arc<Semaphore>,
-}
+pub(super) type LocalReplica = Replica<LeaderMessage>;
 
 /// The open replicas of a service.
 ///
@@ -57,11 +53,10 @@ impl LocalReplicas {
         self.open.lock().expect("the lock is not poisoned")
     }
 
-    fn open(self: &Arc<Self>, replica: Arc<Replica<LeaderMessage>>) -> OpenReplica {
-        let local = LocalReplica { replica: replica.clone(), queue: Arc::new(Semaphore::new(MAX_WAITING_COMMANDS)) };
+    fn open(self: &Arc<Self>, replica: Arc<LocalReplica>) -> OpenReplica {
         let mut open = self.lock();
-        if let Some(replaced) = open.insert(replica.partition, Arc::new(local)) {
-            replaced.replica.close();
+        if let Some(replaced) = open.insert(replica.partition, replica.clone()) {
+            replaced.close();
         }
         drop(open);
 
@@ -74,7 +69,7 @@ impl LocalReplicas {
 /// the replica is freed.
 struct OpenReplica {
     replicas: Arc<LocalReplicas>,
-    replica: Arc<Replica<LeaderMessage>>,
+    replica: Arc<LocalReplica>,
 }
 
 impl Drop for OpenReplica {
@@ -82,7 +77,7 @@ impl Drop for OpenReplica {
         let mut open = self.replicas.lock();
         self.replica.close();
         // The partition may have been opened again.
-        if open.get(&self.replica.partition).is_some_and(|local| Arc::ptr_eq(&local.replica, &self.replica)) {
+        if open.get(&self.replica.partition).is_some_and(|local| Arc::ptr_eq(local, &self.replica)) {
             open.remove(&self.replica.partition);
         }
         drop(open);
@@ -131,7 +126,7 @@ pub(crate) struct StateHash {
 
 /// The replica of a partition that this node leads.
 struct LedReplica {
-    replica: Arc<Replica<LeaderMessage>>,
+    replica: Arc<LocalReplica>,
     /// The log time of the partition.
     now: Timestamp,
 }
@@ -185,8 +180,8 @@ impl ServiceHost {
     }
 
     /// The open replicas, ordered by partition.
-    fn local_replicas(&self) -> Vec<Arc<Replica<LeaderMessage>>> {
-        self.replicas.lock().values().map(|local| local.replica.clone()).collect()
+    fn local_replicas(&self) -> Vec<Arc<LocalReplica>> {
+        self.replicas.lock().values().cloned().collect()
     }
 
     /// The replicas of the partitions that this node leads.
@@ -199,7 +194,7 @@ impl ServiceHost {
 
     /// Stops the service in a partition on this node, if this build is the canary that another node objects to.
     pub(crate) fn take_objection(&self, partition: u32, pb::Objection { build, why }: pb::Objection) {
-        let builds = self.local_replica(partition).map(|local| local.replica.builds());
+        let builds = self.local_replica(partition).map(|local| local.builds());
         if let Some(here) = self.log.get().and_then(|log| log.partition(self.name(), partition).ok())
             && builds.is_some_and(|builds| builds.own.id == build && builds.is_canary())
         {
@@ -237,7 +232,7 @@ impl ServiceHost {
     /// Starts the leader loops of all partitions that are opened on this node.
     pub(crate) fn start(self: Arc<Self>, context: Arc<LeaderContext>) {
         drop(world::spawn(async move {
-            let mut led: BTreeMap<u32, Arc<Replica<LeaderMessage>>> = BTreeMap::new();
+            let mut led: BTreeMap<u32, Arc<LocalReplica>> = BTreeMap::new();
             while !context.log.is_stopping() {
                 let open = self.local_replicas().into_iter().map(|replica| (replica.partition, replica)).collect();
                 let before = std::mem::replace(&mut led, open);
@@ -274,7 +269,7 @@ impl ServiceHost {
     /// The number of idempotency keys of the caller that has the most in a partition on this node.
     pub(crate) fn most_keys(&self, partition: u32) -> u64 {
         let replica = self.local_replica(partition);
-        replica.map_or(0, |local| local.replica.with_commands(|commands| commands.counts().largest_share()))
+        replica.map_or(0, |local| local.with_commands(|commands| commands.counts().largest_share()))
     }
 
     /// The state hash of each replica on this node.
@@ -311,7 +306,7 @@ mod tests {
     fn replica_is_freed_when_its_partition_is_closed() {
         let host = ServiceHost::new(erase(Arc::new(Idle)), 1, Arc::default());
         let closing = host.machine(0, StateLimits::default(), None);
-        let replica = Arc::downgrade(&host.local_replica(0).expect("it is open").replica);
+        let replica = Arc::downgrade(&host.local_replica(0).expect("it is open"));
         // The partition comes back before its old machine is dropped.
         let machine = host.machine(0, StateLimits::default(), None);
         drop(closing);

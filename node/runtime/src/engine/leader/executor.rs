@@ -9,6 +9,7 @@
 //! - `answers`: the replies and refusals of a decision.
 //! - `dead_letters`: inputs that cannot be executed, and those that wait behind them.
 //! - `operators`: inputs that an operator removes.
+use super::watchdog::{RuleInput, RuleWatch};
 use crate::{
     engine::replica::{builds::Builds, idempotency::Share},
     service::{
@@ -65,6 +66,7 @@ pub(crate) struct Executor {
     service: Arc<dyn AnyService>,
     pub(crate) place: Place,
     pub(crate) builds: Builds,
+    pub(crate) watch: RuleWatch,
     state: State,
     draft: Draft,
     /// Commands executed here that may not be applied yet.
@@ -184,6 +186,7 @@ impl Executor {
         Executor {
             place,
             builds: Builds::of(service.info()),
+            watch: RuleWatch::default(),
             state: service.new_state(),
             service,
             draft: Draft::default(),
@@ -366,7 +369,7 @@ impl Executor {
 
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn execute_event(&mut self, source: &pb::SourceCause, record: &corduroy_log::Record) -> StepResult {
-        self.execute_routed(self.router(0)(source.clone(), record.clone()))
+        self.execute_routed(self.router(0, self.watch.clone())(source.clone(), record.clone()))
     }
 
     /// Executes the commands of one event. Commands for which the draft has no room are parked, and so come first in the
@@ -495,6 +498,9 @@ impl Executor {
             return self.give_up(execution, DeadLetterKind::Expired, why);
         }
 
+        if let Err(why) = self.watch.begin(RuleInput::Command { key: &input.key, command: &input.command }) {
+            return self.give_up(execution, DeadLetterKind::Stuck, why.to_string());
+        }
         let mut decision = match self.call_rules(&execution) {
             Ok(decision) => decision,
             // The command does not decode, so its sender has another build. Refuse it, because a dead letter would block the key.

@@ -24,6 +24,7 @@ pub(crate) mod pause;
 mod replies;
 pub(crate) mod sources;
 pub(crate) mod time;
+pub(crate) mod watchdog;
 use self::{
     effects::{Effects, EndedAttempt},
     executor::{Executor, StepResult},
@@ -32,6 +33,7 @@ use self::{
     replies::{RepeatedCommand, answer_callers},
     sources::{ReaderContext, SourceEvents, Sources},
     time::{LeaderClock, TimeFloor},
+    watchdog::{Watchdog, WatchedLeader},
 };
 use crate::{
     config::{ServiceConfig, StateLimits},
@@ -50,8 +52,8 @@ use corduroy_proto::{
     Backoff,
     runtime::{self as pb, command_call, service_answer::Outcome},
 };
-use futures::future::{BoxFuture, FutureExt, MaybeDone, maybe_done};
-use openraft_rt::{AsyncRuntime, Select3};
+use futures::future::{BoxFuture, FutureExt, MaybeDone, abortable, maybe_done};
+use openraft_rt::{AsyncRuntime, Select2, Select3};
 use std::{
     any::Any,
     collections::{BTreeMap, VecDeque},
@@ -93,6 +95,7 @@ pub(crate) enum LeaderMessage {
 pub(crate) struct LeaderContext {
     pub log: Log,
     pub loops: LoopMonitor,
+    pub watchdog: Arc<Watchdog>,
     pub config: ServiceConfig,
     /// Maximum age of an event of a source when it is executed.
     pub max_age: Option<Duration>,
@@ -118,20 +121,29 @@ type SharedClock = Arc<tokio::sync::Mutex<Option<TermClock>>>;
 /// Why the leader loop stops executing in this term.
 struct TermEnd(String);
 
-/// Leads a partition until it is closed on this node. If the loop panics, restarts it after a pause.
+/// Leads a partition until it is closed on this node. If the loop panics, or a rule does not return, starts another one after a pause.
 pub(crate) async fn run_leader(context: Arc<LeaderContext>, replica: Arc<Replica<LeaderMessage>>) {
     let mut backoff = Backoff::new(context.config.backoff, STALL_TIMEOUT);
-    let clock = SharedClock::default();
+    let mut clock = SharedClock::default();
     loop {
-        let leading = world::spawn(lead(context.clone(), replica.clone(), clock.clone()));
-        let Err(ended) = leading.await else { return };
-        if !<Tasks as AsyncRuntime>::is_panic(&ended) {
-            return;
-        }
+        let watched = context.watchdog.watch_leader(replica.service.info().name, replica.partition);
+        let (leading, abort) = abortable(lead(context.clone(), replica.clone(), clock.clone(), watched.clone()));
+        let why = match world::select2(world::spawn(leading), pin!(watched.abandoned())).await {
+            Select2::First(Err(ended)) if <Tasks as AsyncRuntime>::is_panic(&ended) => ended.to_string(),
+            Select2::First(_) => return,
+            Select2::Second(why) => {
+                // If the rule of a reader is stuck, the loop still runs. Otherwise it keeps the lock on the clock.
+                abort.abort();
+                clock = SharedClock::default();
+                // It also keeps its reporter of timers, whose silence would make the node unready. This replaces and removes it.
+                drop(context.loops.register(timers_name(&replica), true));
+                why
+            }
+        };
 
         // The waiting callers get an unknown outcome, and send their commands again.
         replica.close_mailbox();
-        context.loops.record_panic(loop_name(&replica), ended.to_string());
+        context.loops.record_panic(loop_name(&replica), why);
         world::sleep(backoff.next_pause()).await;
     }
 }
@@ -141,14 +153,25 @@ fn loop_name(replica: &Replica<LeaderMessage>) -> String {
     format!("{}/{} decides", replica.service.info().name, replica.partition)
 }
 
+/// Name of the check whether the timers of a partition are late.
+fn timers_name(replica: &Replica<LeaderMessage>) -> String {
+    format!("{}/{} timers", replica.service.info().name, replica.partition)
+}
+
 /// Leads a partition in every term in which this node is the leader, until the partition is closed on this node.
-async fn lead(context: Arc<LeaderContext>, replica: Arc<Replica<LeaderMessage>>, clock: SharedClock) {
+async fn lead(
+    context: Arc<LeaderContext>,
+    replica: Arc<Replica<LeaderMessage>>,
+    clock: SharedClock,
+    watched: Arc<WatchedLeader>,
+) {
     let log = &context.log;
     let mut clock = clock.lock().await;
     let rng = log.env().rng.clone();
     let mut executor = Executor::new(replica.service.clone(), Place::default(), log.limits(), move || rng.next_u64())
         .max_age(context.max_age)
         .auto_redrive(context.config.auto_redrive.clone());
+    executor.watch = watched.watch_task();
 
     while !log.is_stopping() && !replica.is_closed() {
         world::sleep(RETRY_PAUSE).await;
@@ -176,7 +199,7 @@ async fn lead(context: Arc<LeaderContext>, replica: Arc<Replica<LeaderMessage>>,
             continue;
         }
 
-        let reason = lead_term(&context, &replica, &partition, term, &mut executor, &mut clock).await;
+        let reason = lead_term(&context, &replica, &partition, term, &mut executor, &mut clock, &watched).await;
         replica.close_mailbox();
         // Free the old state. It holds on to tables that newer checkpoints have replaced.
         executor.clear();
@@ -192,6 +215,7 @@ async fn lead_term(
     term: Term,
     executor: &mut Executor,
     clock: &mut Option<TermClock>,
+    watched: &Arc<WatchedLeader>,
 ) -> TermEnd {
     let LeaderContext { log, loops, config, .. } = &**context;
     let is_service_paused = context.pause.is_set().await;
@@ -202,7 +226,7 @@ async fn lead_term(
     let cursors: BTreeMap<PartitionId, u64> = partition.source_offsets().into_iter().collect();
     executor.replace_state(replica.state());
     let (mailbox, mut messages) = mpsc::unbounded_channel();
-    replica.open_mailbox(mailbox.clone());
+    replica.open_mailbox(mailbox.clone(), MAX_WAITING_COMMANDS);
 
     let now = Instant::now();
     let time = match clock.take() {
@@ -212,9 +236,9 @@ async fn lead_term(
     let time = &mut clock.insert(TermClock { term, time }).time;
 
     let name = partition.name();
-    let timers = loops.register(format!("{name} timers"), false);
+    let timers = loops.register(timers_name(replica), false);
     let effects = Effects::new(context.clone(), mailbox.clone());
-    let readers = ReaderContext { name, leaders: context.clone(), mailbox };
+    let readers = ReaderContext { name, watched: watched.clone(), leaders: context.clone(), mailbox };
     let mut leader = Leader {
         keep: config.keep,
         replica,
@@ -566,7 +590,7 @@ impl Leader<'_> {
             self.propose(executor).await?;
             return Ok(true);
         }
-        if self.fill(executor, now) == StepResult::Poison {
+        if self.fill_watched(executor, now) == StepResult::Poison {
             return Err(TermEnd("an input failed, and the leader state with it".into()));
         }
         if !self.is_paused {
@@ -639,6 +663,21 @@ impl Leader<'_> {
         executor.replace_state(state);
         self.refreshed_at = self.writer.next();
         Ok(())
+    }
+
+    /// As [`Leader::fill`], while the watchdog watches. That may cost a switch of threads, so it is left out if no input waits.
+    fn fill_watched(&mut self, executor: &mut Executor, now: Timestamp) -> StepResult {
+        let state = executor.state();
+        let has_input = !self.commands.is_empty()
+            || !self.sources.is_empty()
+            || !self.effects.ended.is_empty()
+            || state.next_due().is_some_and(|due| due <= now.0)
+            || state.next_unblocked().is_some();
+
+        match has_input {
+            true => executor.watch.clone().run(|| self.fill(executor, now)),
+            false => self.fill(executor, now),
+        }
     }
 
     /// Executes the waiting inputs until the draft is full. Commands come last.

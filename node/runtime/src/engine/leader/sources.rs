@@ -7,6 +7,7 @@ use super::{
     LeaderContext, LeaderMessage,
     executor::{Executor, RoutedEvent, Router, StepResult},
     loop_monitor::{LoopMonitor, LoopReporter},
+    watchdog::{RuleWatch, WatchedLeader},
 };
 use crate::service::{Refusal, ServiceInfo};
 use crate::{
@@ -66,6 +67,7 @@ pub(crate) struct ReaderContext {
     /// Name of the reading partition, such as `order/0`.
     pub(crate) name: String,
     pub(crate) leaders: Arc<LeaderContext>,
+    pub(crate) watched: Arc<WatchedLeader>,
     /// Mailbox of the leader, which gets the events.
     pub(crate) mailbox: mpsc::UnboundedSender<LeaderMessage>,
 }
@@ -146,8 +148,7 @@ impl Sources {
         // only once the first topic is recorded.
         let may_choose = start != Start::Earliest || topic.retention == Retention::ALL || first_topic.is_some();
 
-        let ReaderContext { name, leaders, .. } = &self.context;
-        let router = executor.router(topic.id);
+        let ReaderContext { name, leaders, watched, .. } = &self.context;
         for number in 0..topic.partitions.len() as u32 {
             let source = PartitionId::new(topic.id, number);
             let cursor = self.cursors.get(&source).copied();
@@ -158,12 +159,14 @@ impl Sources {
             }
 
             let delivered = executor.state().sources.delivered(source).clone();
+            let watch = watched.watch_task();
             let reader = Reader {
                 context: self.context.clone(),
                 topic: topic.name.as_str().into(),
                 source,
                 start,
-                router: router.clone(),
+                router: executor.router(topic.id, watch.clone()),
+                watch,
                 ahead: task.ahead.clone(),
                 reporter: leaders.loops.register(task.name.clone(), true),
             };
@@ -338,9 +341,12 @@ async fn collect(
     collector: &mut Collector,
     subscription: &mut Subscription,
     read: &mut Collected,
+    watch: &RuleWatch,
 ) -> Result<(), UndecodableBatch> {
     loop {
-        collector.route(read)?;
+        if !collector.is_empty() {
+            watch.run(|| collector.route(read))?;
+        }
         if read.is_due {
             return Ok(());
         }
@@ -378,6 +384,7 @@ struct Reader {
     source: PartitionId,
     start: Start,
     router: Router,
+    watch: RuleWatch,
     ahead: Arc<Semaphore>,
     reporter: LoopReporter,
 }
@@ -442,7 +449,7 @@ impl Reader {
             let permit = self.permit().await;
             reader.fetch().await?;
 
-            let entries = self.route_deliveries(&mut reader);
+            let entries = self.watch.run(|| self.route_deliveries(&mut reader));
             self.send(entries, reader.position().clone(), permit);
         }
         Ok(reader.position().offset)
@@ -480,7 +487,8 @@ impl Reader {
             }
 
             let mut read = Collected::default();
-            let collected = world::timeout(COLLECT_TIME, collect(&mut collector, &mut subscription, &mut read)).await;
+            let collected =
+                world::timeout(COLLECT_TIME, collect(&mut collector, &mut subscription, &mut read, &self.watch)).await;
             let end = if collector.is_empty() { subscription.next_offset() } else { collector.next };
             let entries = read.events.into_iter().map(|event| {
                 let to = SourcePosition::at(event.source.offset + 1);

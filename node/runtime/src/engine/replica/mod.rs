@@ -32,7 +32,7 @@ use std::{
     },
     time::Duration,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 /// Sends the answer to a waiting caller.
 pub(crate) type Waiter = oneshot::Sender<pb::ServiceAnswer>;
@@ -58,6 +58,8 @@ struct Inner<M> {
     waiting: BTreeMap<CommandId, Vec<Waiter>>,
     /// Mailbox of the leader, while this node leads.
     mailbox: Option<mpsc::UnboundedSender<M>>,
+    /// The free places in the queue of commands of the last mailbox. A leader that is stuck in a rule keeps its places for ever.
+    queue: Arc<Semaphore>,
 }
 
 /// What a replica knows of a command that has arrived.
@@ -80,6 +82,7 @@ impl<M> Replica<M> {
             builds: Builds::of(service.info()),
             waiting: BTreeMap::new(),
             mailbox: None,
+            queue: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
         };
         Replica { service, partition, memory_limit, is_closed: AtomicBool::new(false), inner: Mutex::new(inner) }
     }
@@ -111,9 +114,16 @@ impl<M> Replica<M> {
         self.lock().builds.clone()
     }
 
-    /// Sets the mailbox when this node starts to lead.
-    pub(crate) fn open_mailbox(&self, mailbox: mpsc::UnboundedSender<M>) {
-        self.lock().mailbox = Some(mailbox);
+    /// Sets the mailbox when this node starts to lead. `commands` may wait in it.
+    pub(crate) fn open_mailbox(&self, mailbox: mpsc::UnboundedSender<M>, commands: usize) {
+        let mut inner = self.lock();
+        inner.mailbox = Some(mailbox);
+        inner.queue = Arc::new(Semaphore::new(commands));
+    }
+
+    /// The free places for commands. Each mailbox has its own.
+    pub(crate) fn queue(&self) -> Arc<Semaphore> {
+        self.lock().queue.clone()
     }
 
     /// Removes the mailbox when this node stops leading. The waiting callers get no answer: the outcome of their

@@ -11,6 +11,8 @@ mod consumers;
 mod growth;
 mod history;
 
+pub(crate) use self::history::replace_file;
+
 use self::{
     consumers::Consumers,
     growth::{Growth, TopicLimits},
@@ -89,6 +91,8 @@ impl Observations {
             near_limits: near_limits(log, &services.registry),
             detours: log.detours().into_iter().map(|(peer, through)| v1::Detour { peer, through }).collect(),
             stopped_services: log.stopped_services(),
+            stuck_inputs: services.registry.watchdog.suspects().into_iter().map(|suspect| suspect.why).collect(),
+            stuck_threads: services.registry.watchdog.stuck_threads() as u32,
             waiting_builds: log.waiting_builds().into_iter().collect(),
             partition_mismatches: partition_mismatches(log, &services.registry),
             large_aggregates: large_aggregates(log, &services.registry),

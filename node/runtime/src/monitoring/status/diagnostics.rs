@@ -21,6 +21,10 @@ pub struct Diagnostics {
     pub broken_links: Vec<BrokenLink>,
     /// The services that have stopped on a node, because their code cannot apply the log.
     pub stopped_services: Vec<StoppedService>,
+    /// The inputs for which rules have hung or ended a node in the last ten minutes, as texts.
+    pub stuck_inputs: BTreeSet<String>,
+    /// By node, the number of its threads that are still in a rule which was given up.
+    pub stuck_threads: BTreeMap<u64, u32>,
     /// By node, the services that it does not lead, because too few replicas have its build yet.
     pub waiting_builds: BTreeMap<u64, Vec<String>>,
     /// By name, partition and topic.
@@ -300,6 +304,12 @@ impl Diagnostics {
             silent_nodes: cluster.nodes.iter().map(|node| node.id).filter(is_silent).collect(),
             leaderless: leaderless.map(|partition| format!("{}/{}", partition.topic, partition.partition)).collect(),
             broken_links: merge_detours(&answers),
+            stuck_inputs: answers.iter().flat_map(|answer| answer.stuck_inputs.clone()).collect(),
+            stuck_threads: answers
+                .iter()
+                .filter(|answer| answer.stuck_threads > 0)
+                .map(|answer| (answer.node, answer.stuck_threads))
+                .collect(),
             stopped_services: answers.iter().flat_map(stopped_services).collect(),
             waiting_builds: answers
                 .iter()

@@ -68,6 +68,7 @@ impl Diagnostics {
             self.link_warnings(),
             self.stop_warnings(),
             self.unfinished_updates(),
+            self.stuck_rules(),
             self.held_work(),
             self.paused_services.iter().map(String::as_str).map(report_pause).collect(),
             self.slow_parts(),
@@ -90,6 +91,17 @@ impl Diagnostics {
     /// One warning for each service that has stopped on a node.
     pub fn stop_warnings(&self) -> Vec<Finding> {
         self.stopped_services.iter().map(report_stopped_service).collect()
+    }
+
+    fn stuck_rules(&self) -> Vec<Finding> {
+        let advice = "such an input becomes a dead letter, at the latest when it comes a third time: see `corduroy dead-letters list`";
+        let inputs = self.stuck_inputs.iter().take(MAX_TABLES).map(|why| Finding::new(why, advice));
+
+        let threads = self.stuck_threads.iter().map(|(node, threads)| {
+            let text = format!("node {node} has {} in rules that do not return", counted((*threads).into(), "thread"));
+            Finding::new(text, "the node works, but they may use its processor or its memory: restart it")
+        });
+        inputs.chain(threads).collect()
     }
 
     fn unfinished_updates(&self) -> Vec<Finding> {

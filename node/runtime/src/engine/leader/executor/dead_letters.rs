@@ -4,7 +4,7 @@
 //!
 //! The command of a client is redriven in the name of that client. Its answer then replaces the fault that the idempotency key had.
 use super::{Executor, PoisonInput, StepResult, routing::route};
-use crate::service::{CommandId, DeadLetterKind, Refusal, Unreadable};
+use crate::service::{CommandId, DeadLetterKind, Fault, Refusal};
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message as _;
@@ -69,9 +69,9 @@ impl Executor {
         Some(self.execute_again(redrive, &input, None, Some(&letter)))
     }
 
-    /// Sets the time of the next automatic retry of a dead letter, if it has one left. A skipped event has none.
+    /// Sets the time of the next automatic retry of a dead letter, if it has one left. An input that was skipped or got stuck has none.
     pub(crate) fn with_retry_time(&self, letter: pb::DeadLetter) -> pb::DeadLetter {
-        if letter.reason == DeadLetterKind::Skipped.name() {
+        if [DeadLetterKind::Skipped, DeadLetterKind::Stuck].iter().any(|kind| kind.name() == letter.reason) {
             return letter;
         }
 
@@ -133,7 +133,7 @@ impl Executor {
 
         let Some(event) = &input.event else { return self.execute(cause, input, command_id, letter) };
         let source = input.source.clone().unwrap_or_default();
-        match route(&*self.service, &self.place, self.input_limit, &source, event) {
+        match route(&*self.service, &self.watch, &self.place, self.input_limit, &source, event) {
             Ok(commands) => {
                 // The first command takes the event's place. The others wait if their keys are blocked.
                 let mut inputs = commands.inputs.into_iter();
@@ -143,8 +143,8 @@ impl Executor {
                     StepResult::Poison => StepResult::Poison,
                 }
             }
-            Err(Unreadable(why)) => {
-                self.add_dead_letter(cause, input.clone(), DeadLetterKind::Invalid, why, letter);
+            Err(Fault { kind, why }) => {
+                self.add_dead_letter(cause, input.clone(), kind, why, letter);
                 StepResult::Added
             }
         }

@@ -2,7 +2,8 @@
 //! partition. That needs no state, so it runs in the task that reads the source, in parallel with the leader loop.
 use super::{Executor, STEP_BYTES, largest_input};
 use crate::{
-    service::{AnyService, DeadLetterKind, Place, Unreadable, text_key},
+    engine::leader::watchdog::{RuleInput, RuleWatch},
+    service::{AnyService, DeadLetterKind, Fault, Place, text_key},
     telemetry::trace::TraceContext,
 };
 use corduroy_log::{NewRecord, Record, world::panic_message};
@@ -64,7 +65,7 @@ pub(super) struct Commands {
 
 impl Executor {
     /// Creates the router for the topic with this id. It knows only the events that are skipped by now.
-    pub(crate) fn router(&self, topic_id: u32) -> Router {
+    pub(crate) fn router(&self, topic_id: u32, watch: RuleWatch) -> Router {
         let skipped: Vec<_> = self.state.skipped().filter(|event| event.topic_id == topic_id).cloned().collect();
         let service = self.service.clone();
         let place = self.place.clone();
@@ -79,9 +80,9 @@ impl Executor {
                 return RoutedEvent::unrouted(source, record, DeadLetterKind::Skipped, skip.why.clone(), quarter);
             }
 
-            match route(&*service, &place, quarter, &source, &record) {
+            match route(&*service, &watch, &place, quarter, &source, &record) {
                 Ok(Commands { inputs, bytes, can_wait }) => RoutedEvent { source, inputs: Ok(inputs), bytes, can_wait },
-                Err(Unreadable(why)) => RoutedEvent::unrouted(source, record, DeadLetterKind::Invalid, why, quarter),
+                Err(Fault { kind, why }) => RoutedEvent::unrouted(source, record, kind, why, quarter),
             }
         })
     }
@@ -94,14 +95,19 @@ fn size_of_input(input: &pb::Input) -> usize {
 /// Calls the function of a source. `quarter` is a quarter of the maximum size of a log entry.
 pub(super) fn route(
     service: &dyn AnyService,
+    watch: &RuleWatch,
     place: &Place,
     quarter: u64,
     source: &pb::SourceCause,
     record: &NewRecord,
-) -> Result<Commands, Unreadable> {
+) -> Result<Commands, Fault> {
+    let input = RuleInput::Event { source, key: record.key.as_deref().unwrap_or_default() };
+    watch.begin(input).map_err(|why| Fault { kind: DeadLetterKind::Stuck, why: why.to_string() })?;
+
+    let invalid = |why| Fault { kind: DeadLetterKind::Invalid, why };
     let routes = match catch_unwind(AssertUnwindSafe(|| service.route(place, source, record))) {
-        Ok(routes) => routes?,
-        Err(panic) => return Err(Unreadable(format!("a rule panicked: {}", panic_message(&*panic)))),
+        Ok(routes) => routes.map_err(|error| invalid(error.to_string()))?,
+        Err(panic) => return Err(invalid(format!("a rule panicked: {}", panic_message(&*panic)))),
     };
 
     let trace = TraceContext::of_record(&record.headers).map(TraceContext::to_stored).unwrap_or_default();
@@ -119,7 +125,7 @@ pub(super) fn route(
     let bytes = inputs.iter().map(size_of_input).sum();
     let limit = if inputs.len() == 1 { largest_input(quarter) } else { quarter };
     if bytes as u64 > limit {
-        return Err(Unreadable(format!("routed to {} commands of {bytes} bytes: the limit is {limit}", inputs.len())));
+        return Err(invalid(format!("routed to {} commands of {bytes} bytes: the limit is {limit}", inputs.len())));
     }
     Ok(Commands { inputs, bytes, can_wait: routes.can_wait })
 }
