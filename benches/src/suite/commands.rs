@@ -13,7 +13,6 @@ use corduroy::{
 use corduroy_runtime::{
     Node,
     calls::{CommandOptions, Services},
-    service::Contract as _,
 };
 use serde::{Deserialize, Serialize};
 use std::time::Instant;

@@ -71,8 +71,8 @@ pub use tokio;
 /// What most programs need: `use corduroy::prelude::*;`.
 pub mod prelude {
     pub use crate::{
-        Aggregate, App, Caller, Decide, Effect, EffectError, EffectResult, IndexKey, IndexQuery, Job, Json, Page,
-        Problem, Refusal, Right, Routes, Sources, Start, Timestamp,
+        Aggregate, App, Caller, Contract, Decide, Effect, EffectError, EffectResult, IndexKey, IndexQuery, Job, Json,
+        Page, Problem, Refusal, Right, Routes, Sources, Start, Timestamp,
         axum::{Extension, extract::State, http::StatusCode},
         contract,
         http::{Path, Query, delete, get, patch, post, put},

@@ -5,6 +5,7 @@ use corduroy_log::{
     testing::{Probe, rounds},
 };
 use corduroy_runtime::{
+    calls::{CommandOptions, Services},
     config::{ServiceConfig, StateLimits},
     service::{Aggregate, Contract, Decide, IndexKey, IndexQuery, Refusal},
     testing::{ServiceSim, SimServices, Simulation},
@@ -449,4 +450,53 @@ fn format_is_not_used_once_a_rolled_back_node_is_ready() {
             assert_eq!(add(cluster, "a", NEW).await, None, "seed {seed}");
         });
     }
+}
+
+/// The first build, after its type was renamed, and after its name in the cluster was changed.
+struct Totals;
+struct Misnamed;
+
+corduroy::contract!(Totals { name: NAME, command: u64, event: u64, state: Fields });
+corduroy::contract!(Misnamed { name: "totals", command: u64, event: u64, state: Fields });
+
+macro_rules! with_first_rules {
+    ($($service:ty),*) => {$(
+        impl Aggregate for $service {
+            fn decide(&self, _: &Fields, amount: u64, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+                cx.emit(amount);
+                Ok(())
+            }
+
+            fn evolve(fields: &mut Fields, amount: &u64) {
+                <Sums<1> as Aggregate>::evolve(fields, amount);
+            }
+        }
+    )*};
+}
+
+with_first_rules!(Totals, Misnamed);
+
+#[test]
+fn renamed_service_keeps_its_data_and_never_begins_empty() {
+    ServiceSim::seed(10).run(async |sim| {
+        let cluster = &start(sim).await;
+        add(cluster, "a", 5).await;
+        for node in 1..=3 {
+            cluster.deploy(node, |node| node.service(Misnamed).config(config())).await;
+            sim.sleep(2 * SECOND).await;
+        }
+
+        let send = async |services: Services| {
+            services.command::<Misnamed>("a", &1, &CommandOptions::new(services.new_id())).await
+        };
+        let refused = cluster.on(1, send).await.unwrap().unwrap_err().to_string();
+        assert!(refused.contains(r#"give it the name "sums" again"#), "{refused}");
+
+        for node in 1..=3 {
+            cluster.deploy(node, |node| node.service(Totals).config(config())).await;
+            sim.sleep(2 * SECOND).await;
+        }
+        assert_eq!(cluster.command::<Totals>("a", &1).await.unwrap().value["sum"], 6);
+        assert_eq!(cluster.logs().log(1).unwrap().topic("totals"), None);
+    });
 }

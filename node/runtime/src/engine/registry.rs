@@ -379,7 +379,7 @@ impl Registry {
         }
     }
 
-    /// Creates the topic of a service as soon as enough nodes run it. Warns if it exists with another number of partitions.
+    /// Creates the topic of a service as soon as enough nodes run it, and no other service is dropped. Warns if it exists with another number of partitions.
     async fn create_topic(self, log: Log, name: &'static str, partitions: u32) {
         let new = NewTopic {
             service: Some(name.into()),
@@ -388,7 +388,8 @@ impl Registry {
         };
 
         while !log.is_stopping() && log.topic(name).is_none() {
-            if count_nodes(&log, name).is_some_and(|nodes| nodes >= self.needed_nodes(&log, name)) {
+            let has_nodes = count_nodes(&log, name).is_some_and(|nodes| nodes >= self.needed_nodes(&log, name));
+            if has_nodes && find_dropped_service(&log).is_none() {
                 match log.create_topic(new.clone()).await {
                     Ok(_) | Err(LogError::TopicExists(_)) => break,
                     Err(error) => tracing::debug!(topic = name, %error, "cannot create the topic yet"),
@@ -429,9 +430,16 @@ impl Registry {
         lacking.sum()
     }
 
-    /// Explains why a service has no topic yet, if the reason is that too few nodes run it. `None` also if no node does.
+    /// Explains why a service has no topic yet, if too few nodes run it, or another service is dropped. `None` also if no node runs it.
     pub(crate) fn describe_shortage(&self, service: &str) -> Option<String> {
         let log = self.log().ok()?;
+        if let Some(dropped) = find_dropped_service(log).filter(|_| log.has_service(service)) {
+            return Some(format!(
+                "service {service:?} does not start while no node runs {dropped:?}. If it is that service, give it the name {dropped:?} again. \
+                 Otherwise run `topics delete {dropped} --force`"
+            ));
+        }
+
         let needed = self.needed_nodes(log, service);
         let nodes = count_nodes(log, service).filter(|nodes| (1..needed).contains(nodes))?;
         Some(format!(
@@ -537,6 +545,12 @@ fn refuse(why: String) -> Result<(), ConfigError> {
 /// Whether a service is in the configured list. An empty list contains all.
 fn is_enabled(services: &[String], name: &str) -> bool {
     services.is_empty() || services.iter().any(|service| service == name)
+}
+
+/// A service that has a topic, although no member has it any more. A new service may be that one with another name, and must not begin
+/// with an empty state.
+fn find_dropped_service(log: &Log) -> Option<String> {
+    log.topics().into_iter().map(|topic| topic.name).find(|name| log.is_service_topic(name) && !log.has_service(name))
 }
 
 fn staying_members(log: &Log) -> impl Iterator<Item = Member> {

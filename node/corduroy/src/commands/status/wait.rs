@@ -150,10 +150,21 @@ fn describe_leaderless(cluster: &ClusterStatus) -> Vec<String> {
 
 /// The services that have too few running nodes. Those with the same problem share a line.
 fn describe_shortages(services: &[ServiceView]) -> Vec<String> {
+    let dropped = services.iter().find(|service| service.has_started && service.running.is_empty());
+
     let mut problems: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for ServiceView { name, replication, running, has_started } in services {
         let problem = match running.len() {
             0 => "no running node".to_owned(),
+            nodes
+                if nodes >= *replication as usize
+                    && !has_started
+                    && let Some(ServiceView { name: old, .. }) = dropped =>
+            {
+                format!(
+                    "not started while no node runs {old}. If it is that service, give it the name {old} again. Otherwise delete that topic"
+                )
+            }
             nodes if nodes >= *replication as usize => continue,
             nodes if *has_started => format!("only {nodes} of {replication} nodes running"),
             nodes => format!(
