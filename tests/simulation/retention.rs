@@ -301,6 +301,31 @@ fn appends_leave_space_for_the_bases_of_a_large_state() {
 }
 
 #[test]
+fn projection_that_has_filled_the_disk_can_move_its_cursor() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic { retention: BY_SIZE, ..NewTopic::new(TOPIC, 1) }).await;
+        let commit = async |name: &'static str, offset| {
+            let metadata = "x".repeat(1000);
+            cluster.on(1, async move |log| log.commit_cursor(TOPIC, 0, name, offset, 0, &metadata).await).await.unwrap()
+        };
+        commit("_projection/sales", 0).await.unwrap();
+        sim.set_disk_capacity(1, Some(5 * RETAINED));
+        let end = fill_disk(&cluster).await;
+
+        // Something else takes the space that is left.
+        sim.set_disk_capacity(1, Some(sim.disk_used(1)));
+        sim.sleep(5 * SECOND).await;
+        let mut offsets = (1..end).cycle().take(10_000);
+        while commit("mailer", offsets.next().expect("commits of clients are refused at last")).await.is_ok() {}
+        assert_eq!(bounds(&cluster, 1, TOPIC).start, 0);
+
+        commit("_projection/sales", end).await.unwrap();
+        wait_until(&sim, "space is free", || sim.disk_used(1) < MAX_DISK).await;
+    });
+}
+
+#[test]
 fn new_retention_frees_a_full_disk() {
     let sim = Sim::seed(3);
     sim.run(async {

@@ -80,14 +80,18 @@ pub(crate) enum CursorChange {
 }
 
 impl CursorChange {
+    /// The names of the cursors of projections begin with this.
+    pub(crate) const PROJECTION_PREFIX: &'static str = "_projection";
+
     /// Deletes the records below an offset, and their keys.
     pub(crate) fn trim(offset: Offset) -> Self {
         CursorChange::Trim { offset, keys_below: offset }
     }
 
-    /// Whether the change serves the retention, and changes no named cursor.
+    /// Whether the change serves the retention, so that even a full disk must take it. The retention waits for the cursors of projections.
     pub(crate) fn is_for_retention(&self) -> bool {
         matches!(self, CursorChange::Trim { .. } | CursorChange::Unconfirm { .. })
+            || self.name().starts_with(Self::PROJECTION_PREFIX)
     }
 
     pub(crate) fn name(&self) -> &str {

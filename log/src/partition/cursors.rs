@@ -36,7 +36,7 @@ pub struct ProjectionCursor {
 
 impl ProjectionCursor {
     /// The names of all such cursors begin with this.
-    pub(crate) const PREFIX: &'static str = "_projection";
+    pub(crate) const PREFIX: &'static str = CursorChange::PROJECTION_PREFIX;
 
     /// The name of the cursor, such as `_projection/sales` or `_projection@2/sales`.
     pub fn name(&self) -> String {
@@ -193,7 +193,10 @@ impl Partition {
         if bytes > METADATA_BYTES {
             return Err(LogError::Invalid(format!("cursor metadata has {bytes} bytes; the limit is {METADATA_BYTES}")));
         }
-        self.core.check_accepts_bookkeeping()?;
+        match self.core.check_accepts_bookkeeping() {
+            Err(LogError::Full { .. }) if change.is_for_retention() => {}
+            checked => checked?,
+        }
 
         let name = change.name().to_owned();
         let (offset, fence) =

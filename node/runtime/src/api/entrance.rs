@@ -329,6 +329,9 @@ impl Entrance<'_> {
         check_cursors(topic)?;
         if change != CursorChange::Delete {
             ProjectionCursor::check_not_reserved(name)?;
+        } else if ProjectionCursor::parse(name).is_some() {
+            // Without its cursor, the retention may delete what the projection still needs.
+            self.require(Right::Operate, object)?;
         }
         self.check_running()?;
 

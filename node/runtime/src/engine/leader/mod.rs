@@ -794,7 +794,7 @@ impl Leader<'_> {
             }
             Some(command_call::What::Skip(skip)) => {
                 let service = self.replica.service.info();
-                match self.sources.check_unread(service, &skip) {
+                match self.sources.check_unread(service, executor.state(), &skip) {
                     Ok(source) => executor.skip(cause, source, skip),
                     Err(refusal) => executor.refuse(cause, refusal),
                 }

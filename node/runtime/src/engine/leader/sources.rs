@@ -9,7 +9,7 @@ use super::{
     loop_monitor::{LoopMonitor, LoopReporter},
     watchdog::{RuleWatch, WatchedLeader},
 };
-use crate::service::{Refusal, ServiceInfo};
+use crate::service::{Refusal, ServiceInfo, state::State};
 use crate::{
     engine::start::{MergingReader, SourcePosition},
     service::Start,
@@ -175,7 +175,12 @@ impl Sources {
     }
 
     /// Checks that an event which an operator wants to skip is in a source, and is not read yet. Returns that source.
-    pub(crate) fn check_unread(&self, service: &ServiceInfo, event: &pb::SkipCall) -> Result<PartitionId, Refusal> {
+    pub(crate) fn check_unread(
+        &self,
+        service: &ServiceInfo,
+        state: &State,
+        event: &pb::SkipCall,
+    ) -> Result<PartitionId, Refusal> {
         let pb::SkipCall { topic, partition, offset, .. } = event;
         if !service.topics.contains(topic) {
             let why = format!("{topic} is no source of service {}, which reads {:?}", service.name, service.topics);
@@ -189,6 +194,13 @@ impl Sources {
         if self.cursors.get(&source).is_some_and(|next| offset < next) {
             let why = format!("{} has read {topic}/{partition}/{offset} already", self.context.name);
             return Err(Refusal::new("event-already-read", why));
+        }
+
+        // Such a source passes events without reading them, so a skip would have no effect, and stay for ever.
+        let is_at_events = self.cursors.contains_key(&source) && state.sources.delivered(source).is_all();
+        if !is_at_events && service.starts.get(topic) != Some(&Start::Earliest) {
+            let why = format!("{} has not begun to read the events of {topic}/{partition} yet", self.context.name);
+            return Err(Refusal::rule("offset", why));
         }
         Ok(source)
     }

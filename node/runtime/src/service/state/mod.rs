@@ -363,8 +363,10 @@ impl State {
             Some(Cause::Cancel(cancel)) => self.remove_timer(cancel.timer),
             Some(Cause::Command(command)) => self.detach_letter(&command.id),
             Some(Cause::Skip(skip)) => skip.event.iter().for_each(|event| self.add_skipped(event.clone())),
-            Some(Cause::Source(source)) => self.remove_skipped(&source.topic, source.partition, source.offset),
-            Some(Cause::Schedule(_)) | None => {}
+            Some(Cause::Source(source)) if !source.is_state => {
+                self.remove_skipped(&source.topic, source.partition, source.offset)
+            }
+            Some(Cause::Source(_) | Cause::Schedule(_)) | None => {}
         }
 
         // Cancel timers first, because a new timer may have the name of a cancelled one.
