@@ -257,6 +257,21 @@ fn redriven_command_answers_its_key_with_its_result() {
 }
 
 #[test]
+fn discarded_command_answers_its_key_that_it_has_no_effect() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = Cluster::start(sim).await;
+        let failed = cluster.nodes.id();
+        cluster.probe.is_broken.store(true, Relaxed);
+        assert_refused(cluster.send_as(failed, Command::Add(5)).await, "fault");
+
+        let discard = async |services: Services, options| services.discard(Sums::NAME, 0, 1, "wrong", &options).await;
+        cluster.operate(discard).await.unwrap();
+        let refused = cluster.send_as(failed, Command::Add(5)).await.unwrap_err().to_string();
+        assert!(refused.ends_with("it has no effect"), "{refused}");
+    });
+}
+
+#[test]
 fn redriven_command_can_defer_its_reply() {
     ServiceSim::seed(1).run(async |sim| {
         let cluster = Cluster::start(sim).await;

@@ -398,6 +398,7 @@ async fn discard(
     request: Option<Json<Reason>>,
 ) -> Result<Json<Discarded>, Problem> {
     let reason = required_reason(request)?;
+    call.audit_object(&format!("({reason})"));
     let LetterId { at, number: letter } = locate(&call, &id)?;
     settle(&call, at, letter, command_call::What::Discard(pb::DiscardCall { letter, reason: reason.clone() })).await?;
     Ok(Json(Discarded { id, state: "discarded", reason }))

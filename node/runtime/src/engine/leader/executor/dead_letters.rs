@@ -81,16 +81,22 @@ impl Executor {
         pb::DeadLetter { again, ..letter }
     }
 
-    /// Discards a dead letter.
+    /// Discards a dead letter. If it is the command of a client, its idempotency key then says that it never takes effect.
     pub(crate) fn discard(&mut self, cause: pb::CommandCause, letter: u64, reason: String) -> StepResult {
         let command_id = self.add_command(&cause);
-        if self.state.letter(letter).is_none() {
+        let Some(found) = self.state.letter(letter) else {
             let refusal = self.missing_letter(letter);
             return self.answer_only(Cause::Command(cause), command_id, Err(refusal));
-        }
+        };
+
+        let client = found.client.as_ref().and_then(|client| CommandId::from_bytes(&client.command_id));
+        let discarded =
+            Refusal::new("fault", "the service failed, and an operator has discarded the request: it has no effect");
+        let answers = [super::plain_answer(command_id, Ok(())), super::plain_answer(client, Err(discarded))].concat();
 
         let discard = Cause::Discard(pb::Discard { letter, reason, command: Some(cause) });
-        self.answer_only(discard, command_id, Ok(()))
+        self.add(pb::Step { cause: Some(discard), answers, ..pb::Step::default() });
+        StepResult::Added
     }
 
     fn missing_letter(&self, letter: u64) -> Refusal {
