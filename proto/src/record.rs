@@ -189,6 +189,11 @@ impl Record {
         let headers: usize = self.headers.iter().map(|header| header.name.len() + header.value.len()).sum();
         (self.key.as_ref().map_or(0, Bytes::len) + self.value.len() + headers) as u64
     }
+
+    /// The timestamp that Kafka clients see, in milliseconds since 1970: the event time, or else the log time.
+    pub fn timestamp_ms(&self) -> i64 {
+        self.event_time_ms.unwrap_or((self.time.0 / 1000).cast_signed())
+    }
 }
 
 impl From<Record> for NewRecord {

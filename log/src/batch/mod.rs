@@ -151,6 +151,13 @@ impl Batch {
         layout::keys(records)
     }
 
+    /// The highest [`Record::timestamp_ms`] of its records. `None`: it has no records.
+    pub(crate) fn max_timestamp_ms(&self) -> Option<i64> {
+        let records = if self.0.header().kind == Kind::Cursors { &[] } else { self.0.record_bytes() };
+        let log_time = (self.time().0 / 1000).cast_signed();
+        layout::event_times(records).map(|time| time.unwrap_or(log_time)).max()
+    }
+
     /// Whether the batch can only free space, so that a full disk accepts it: the changes of a retention, and the empty
     /// command batch with which idempotency keys expire.
     pub(crate) fn only_frees_space(&self) -> bool {

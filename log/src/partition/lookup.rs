@@ -3,7 +3,7 @@
 //! A *view* is an index on this node that is built from the log, and may lag behind it. `find` uses a second view, which indexes the state
 //! of the partition's state machine (the *machine*).
 use super::{
-    Core, Partition,
+    Core, Partition, PlacedBatch,
     fold::LogPosition,
     read::{READ_CHUNK, RECORD_OVERHEAD},
 };
@@ -49,6 +49,45 @@ impl Partition {
                     return Ok(TimeOffset { offset: found?.clamp(start, end), start, end });
                 }
             }
+        }
+    }
+
+    /// The first record that is kept and whose [`Record::timestamp_ms`] is `timestamp_ms` or later. Unlike log times, these timestamps can
+    /// be in any order, so earlier ones may follow that record. A search reads a few batches, and a number for each 256 MiB that it skips.
+    ///
+    /// # Errors
+    /// As [`Partition::offset_at`].
+    pub async fn first_record_since(
+        &self,
+        timestamp_ms: i64,
+        consistency: Consistency,
+    ) -> Result<Option<Record>, LogError> {
+        let core = &self.core;
+        core.await_consistency(consistency).await?;
+        let end = core.applied.end();
+
+        let mut next = 0;
+        loop {
+            let kept = core.applied.start().max(next);
+            let skip = move |reader: &ViewReader<'_>| topics::skip_earlier_spans(reader, kept, timestamp_ms);
+            let from = self.query_view(topics::NAME, end, skip).await?;
+            if from >= end {
+                return Ok(None);
+            }
+
+            let (batches, after) = match core.read_batches(from, None, end, READ_CHUNK).await {
+                // Records were trimmed meanwhile, so try again from the new start.
+                Err(LogError::Trimmed { .. }) if core.applied.start() > from => continue,
+                read => read?,
+            };
+            for PlacedBatch { base, batch } in batches {
+                let records = batch.decode(base).map_err(|error| core.damaged(error.to_string()))?;
+                let is_match = |record: &Record| record.offset >= from && record.timestamp_ms() >= timestamp_ms;
+                if let Some(record) = records.into_iter().find(is_match) {
+                    return Ok(Some(record));
+                }
+            }
+            next = after.offset;
         }
     }
 

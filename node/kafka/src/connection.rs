@@ -12,7 +12,9 @@ use crate::{
     codec::{Code, Field, Reader, frame, messages::*},
     context::{Context, NoResponse, check_in_cluster},
     fetch::{self, Positions},
-    groups, offsets,
+    groups,
+    list_offsets::list_offsets,
+    offsets,
     produce::{self, Outcomes},
     topics,
 };
@@ -310,7 +312,7 @@ async fn answer(cx: &mut Context, remembered: &mut Remembered, request: Request)
             let response = fetch::fetch(cx, &mut remembered.positions, request).await?;
             encode(&cx.header, response)
         }
-        Request::ListOffsets(request) => encode(header, fetch::list_offsets(cx, request).await),
+        Request::ListOffsets(request) => encode(header, list_offsets(cx, request).await),
         Request::FindCoordinator(request) => encode(header, groups::find_coordinator(cx, request).await),
         Request::JoinGroup(request) => encode(header, groups::join(cx, &mut remembered.member_id, request).await),
         Request::SyncGroup(request) => encode(header, groups::sync(cx, request).await),

@@ -1,4 +1,4 @@
-//! Fetch and ListOffsets, at the leader of each partition.
+//! Fetch, at the leader of each partition.
 //!
 //! **Invariant**: only applied records are sent, from the requested offset on and without gaps.
 //!
@@ -6,15 +6,15 @@
 //! make the consumer reset its offset, and silently skip or repeat records.
 use crate::{
     codec::{Code, Error, batch, messages::*},
-    context::{Context, NoResponse, arrange, flatten, for_each_partition, millis},
+    context::{Context, NoResponse, arrange, flatten, millis},
 };
-use corduroy_log::{Consistency, LogError, Offset, Partition, PartitionId, Record, Timestamp};
+use corduroy_log::{Consistency, LogError, Offset, Partition, PartitionId, Record};
 use corduroy_runtime::kafka_port::Memory;
 use futures::{
     StreamExt as _,
     stream::{BoxStream, FuturesUnordered},
 };
-use std::{collections::HashMap, ops::Range, time::Duration};
+use std::{collections::HashMap, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
 /// Maximum bytes of records in a response, and in one partition of a response.
@@ -25,9 +25,6 @@ const READ_BYTES: usize = 16 << 20;
 const MAX_WAIT: Duration = Duration::from_secs(300);
 /// How often a waiting fetch checks that this node still leads, and that the sender may still read.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Timestamps of ListOffsets.
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
 
 type Pages = BoxStream<'static, Result<Vec<Record>, LogError>>;
 
@@ -192,42 +189,4 @@ pub(crate) async fn fetch(
         Err(error) => FetchResult { index, error, ..Default::default() },
     });
     Ok(FetchResponse { topics: arrange(&request.topics, results), ..Default::default() })
-}
-
-pub(crate) async fn list_offsets(cx: &Context, request: ListOffsets) -> ListOffsetsResponse {
-    let answer = |topic, &OffsetQuery { index, timestamp, .. }| async move {
-        match find_offset(cx, topic, index, timestamp).await {
-            Ok(Some(TimedOffset { offset, timestamp })) => {
-                OffsetResult { index, offset: offset.cast_signed(), timestamp, ..Default::default() }
-            }
-            missing => OffsetResult { index, error: missing.err().unwrap_or_default(), ..Default::default() },
-        }
-    };
-    ListOffsetsResponse { topics: for_each_partition(&request.topics, answer).await, ..Default::default() }
-}
-
-/// An offset, and the timestamp of its record.
-struct TimedOffset {
-    offset: Offset,
-    /// -1 for the start and the end of a partition.
-    timestamp: i64,
-}
-
-/// Finds the offset for a timestamp. `None`: all records are older.
-async fn find_offset(cx: &Context, topic: &str, index: u32, timestamp: i64) -> Result<Option<TimedOffset>, Code> {
-    let partition = readable(cx, topic, index)?;
-    if let LATEST | EARLIEST = timestamp {
-        let Range { start, end } = partition.offsets(Consistency::Linearizable).await.map_err(read_error)?;
-        return Ok(Some(TimedOffset { offset: if timestamp == LATEST { end } else { start }, timestamp: -1 }));
-    }
-
-    let time = Timestamp(u64::try_from(timestamp).map_err(|_| Code::UNSUPPORTED_VERSION)?.saturating_mul(1000));
-    let _reading = cx.session.memory(READ_BYTES).await;
-    let found = partition.offset_at(time, Consistency::Linearizable).await.map_err(|_| Code::LEADER_NOT_AVAILABLE)?;
-    let page = partition.read(found.offset, 1, 1, Consistency::Stale).await.map_err(|_| Code::LEADER_NOT_AVAILABLE)?;
-    Ok(page
-        .records
-        .first()
-        .filter(|record| record.time >= time)
-        .map(|record| TimedOffset { offset: record.offset, timestamp: batch::timestamp(record) }))
 }

@@ -23,6 +23,8 @@ mod produce;
 
 mod fetch;
 
+mod list_offsets;
+
 mod groups;
 
 mod offsets;

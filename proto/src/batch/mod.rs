@@ -36,7 +36,7 @@ mod records;
 pub use command::SourceAdvance;
 pub use header::{BatchHeader, CommandHeader, Conditions, KeyExpectation, Kind};
 pub use producer::{KeyDigest, ProducerId, ProducerStamp};
-pub use records::{Records, keys, put_record, record_len};
+pub use records::{Records, event_times, keys, put_record, record_len};
 
 use bytes::{Bytes, BytesMut};
 

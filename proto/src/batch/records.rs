@@ -147,29 +147,34 @@ impl Iterator for Records {
 /// The keys of encoded records, each with the index of its record. Ends at the first invalid record; decoding the
 /// records reports the error.
 pub fn keys(content: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
-    let mut rest = content;
-    let mut number = 0;
-    std::iter::from_fn(move || {
-        loop {
-            let (key, after) = split_key(rest)?;
-            rest = after;
-            number += 1;
-            if let Some(key) = key {
-                return Some((number - 1, key));
-            }
-        }
-    })
+    (0..).zip(outlines(content)).filter_map(|(number, outline)| Some((number, outline.key?)))
 }
 
-/// Splits off the first record. Returns its key and the remaining bytes.
-fn split_key(records: &[u8]) -> Option<(Option<&[u8]>, &[u8])> {
+/// The event time of each encoded record. Ends as [`keys`] does.
+pub fn event_times(content: &[u8]) -> impl Iterator<Item = Option<i64>> {
+    outlines(content).map(|outline| outline.event_time_ms)
+}
+
+/// The parts of a record that indexes need. Reading them allocates nothing.
+struct Outline<'a> {
+    key: Option<&'a [u8]>,
+    event_time_ms: Option<i64>,
+}
+
+fn outlines(mut content: &[u8]) -> impl Iterator<Item = Outline<'_>> {
+    std::iter::from_fn(move || take_outline(&mut content))
+}
+
+/// Removes the first record from `records`.
+fn take_outline<'a>(records: &mut &'a [u8]) -> Option<Outline<'a>> {
     let (mut fixed, mut rest) = records.split_at_checked(FIXED)?;
     let value_len = fixed.get_u32_le();
     let key_len = fixed.get_u32_le();
     let headers = fixed.get_u16_le();
-    if fixed.get_u16_le() & HAS_TIME != 0 {
-        rest.split_off(..TIME_BYTES)?;
-    }
+    let event_time_ms = match fixed.get_u16_le() & HAS_TIME {
+        0 => None,
+        _ => Some(rest.split_off(..TIME_BYTES)?.get_i64_le()),
+    };
 
     let key = match key_len {
         ABSENT => None,
@@ -183,5 +188,7 @@ fn split_key(records: &[u8]) -> Option<(Option<&[u8]>, &[u8])> {
         rest.split_off(..name + value)?;
     }
     rest.split_off(..value_len as usize)?;
-    Some((key, rest))
+
+    *records = rest;
+    Some(Outline { key, event_time_ms })
 }

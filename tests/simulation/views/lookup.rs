@@ -91,6 +91,51 @@ fn subscription_from_time_skips_earlier_records() {
 }
 
 #[test]
+fn search_by_timestamp_finds_the_first_kept_record_in_any_order() {
+    let sim = Sim::seed(37);
+    sim.run(async {
+        let cluster = cluster(&sim, 1).await;
+        // About five spans. Timestamps rise, but not in order. One is far ahead, and some records have only their log time.
+        let timed = |nth: i64| {
+            let event_time_ms = match nth {
+                5 => Some(2500),
+                390.. => None,
+                _ => Some(10 * nth + nth * 37 % 101),
+            };
+            NewRecord { event_time_ms, ..NewRecord::new(vec![0; 3500]) }
+        };
+        for first in (0..400).step_by(4) {
+            cluster.append(TOPIC, 0, (first..first + 4).map(timed).collect()).await.unwrap();
+        }
+
+        on(&cluster, 1, async |log, partition| {
+            let all = records(&partition, Consistency::Linearizable).await;
+            check_timestamps(&partition, &all).await;
+
+            // The record that is far ahead no longer counts once it is deleted.
+            let retention = corduroy_log::Retention { age: None, bytes: Some(1_000_000) };
+            log.set_retention(TOPIC, retention).await.unwrap();
+            corduroy_log::world::sleep(Duration::from_secs(120)).await;
+            let start = partition.offsets(Consistency::Linearizable).await.unwrap().start;
+            assert!((6..200).contains(&start), "{start}");
+            check_timestamps(&partition, &all[start as usize..]).await;
+        })
+        .await;
+    });
+}
+
+/// Searches for timestamps of the kept records, and for some others, and compares the results with those records.
+async fn check_timestamps(partition: &Partition, kept: &[Record]) {
+    let own = kept.iter().step_by(7).map(Record::timestamp_ms);
+    let wanted = Vec::from_iter(own.flat_map(|time| [time, time.saturating_add(1)]).chain([0, i64::MAX]));
+    for time in wanted {
+        let expected = kept.iter().find(|record| record.timestamp_ms() >= time).map(|record| record.offset);
+        let found = partition.first_record_since(time, Consistency::Stale).await.unwrap();
+        assert_eq!(found.map(|record| record.offset), expected, "timestamp {time}");
+    }
+}
+
+#[test]
 fn time_index_has_about_one_position_per_second() {
     let sim = Sim::seed(35);
     sim.run(async {

@@ -5,10 +5,15 @@
 //! | `times` | log time (8, big-endian), offset (8, big-endian) | index of the entry |
 //! | `pace` | none | time of the last key of `times`, and bytes since |
 //! | `keys` | digest of the key (16), offset of the last record with it in its batch (8, big-endian) | index of the entry, offset of its first record |
+//! | `spans` | level (1), offset of the last record of the span (8, big-endian) | highest timestamp in the span |
+//! | `open_spans` | none | for each level: bytes and highest timestamp since its last span |
 //!
 //! `times` is sparse: one position per second or MiB, whichever comes first. From there a search reads the headers of the batches. `keys`
 //! exists for topics with a key index, and has one position per key and batch. It stores only digests of the keys, so a lookup compares
 //! the real keys of the records that it finds.
+//!
+//! The timestamps that producers give their records can be in any order. So `spans` divides the records into spans, and has the highest
+//! timestamp of each. A search skips long spans, then short ones, and reads the first one that can have its record.
 use super::{Change, View, ViewInput, ViewReader};
 use crate::{
     id::Offset,
@@ -25,10 +30,16 @@ pub(crate) const NAME: &str = "topics";
 const TIMES: Tree = "times";
 const PACE: Tree = "pace";
 const KEYS: Tree = "keys";
+const SPANS: Tree = "spans";
+const OPEN_SPANS: Tree = "open_spans";
 
 /// Minimum distance between two positions in `times`; either one is enough.
 const TIME_APART: Duration = Duration::from_secs(1);
 const BYTES_APART: u64 = 1 << 20;
+/// The bytes of batches after which a span ends, for each level.
+const SPAN_BYTES: [u64; 2] = [256 << 20, 256 << 10];
+/// The spans of one level that one query skips at most. A long span has no more short ones.
+const SPANS_PER_QUERY: usize = 1024;
 
 /// The view of topics; see the module documentation.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +50,13 @@ pub(crate) struct Topics;
 struct Pace {
     time: u64,
     bytes: u64,
+}
+
+/// The records after the last span of a level.
+#[derive(Clone, Copy, Debug, Default, Encode, Decode)]
+struct OpenSpan {
+    bytes: u64,
+    max_timestamp_ms: Option<i64>,
 }
 
 /// A position in the log: index of an entry, and offset of its first record.
@@ -61,15 +79,15 @@ impl View for Topics {
     }
 
     fn version(&self) -> u32 {
-        1
+        2
     }
 
     fn trees(&self) -> &'static [Tree] {
-        &[TIMES, PACE, KEYS]
+        &[TIMES, PACE, KEYS, SPANS, OPEN_SPANS]
     }
 
     fn trees_by_offset(&self) -> &'static [Tree] {
-        &[TIMES, KEYS]
+        &[TIMES, KEYS, SPANS]
     }
 
     fn covers(&self, _topic: &str) -> bool {
@@ -78,6 +96,7 @@ impl View for Topics {
 
     fn apply(&self, input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError> {
         put_time(input, change)?;
+        put_spans(input, change)?;
         if input.key_index() { put_keys(input, change) } else { Ok(()) }
     }
 }
@@ -99,6 +118,30 @@ fn put_time(input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreE
 
     pace.bytes += input.bytes();
     change.put_as(PACE, &[], &pace)
+}
+
+/// Adds the records of a batch to the open spans, and ends those that are full.
+fn put_spans(input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError> {
+    if input.added() == 0 {
+        return Ok(());
+    }
+
+    let last = input.base() + input.added() - 1;
+    let max_timestamp_ms = input.batch.max_timestamp_ms();
+    let mut open: [OpenSpan; SPAN_BYTES.len()] = change.get_as(OPEN_SPANS, &[])?.unwrap_or_default();
+    for (level, span) in open.iter_mut().enumerate() {
+        span.bytes += input.bytes();
+        span.max_timestamp_ms = span.max_timestamp_ms.max(max_timestamp_ms);
+        if span.bytes >= SPAN_BYTES[level] {
+            change.put_as(SPANS, &span_key(level, last), &span.max_timestamp_ms)?;
+            *span = OpenSpan::default();
+        }
+    }
+    change.put_as(OPEN_SPANS, &[], &open)
+}
+
+fn span_key(level: usize, last: Offset) -> Vec<u8> {
+    [&[level as u8][..], &last.to_be_bytes()].concat()
 }
 
 fn put_keys(input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError> {
@@ -127,6 +170,27 @@ pub(crate) fn position_before(reader: &ViewReader<'_>, time: Timestamp) -> Resul
     let position =
         |(key, value): &Pair| Ok(EntryPosition { base: last_number(TIMES, key)?, index: reader.decode(TIMES, value)? });
     older.first().map(position).transpose()
+}
+
+/// Where to continue the search for the first record from offset `from` on with this timestamp or a later one. All records that it skips
+/// have earlier timestamps.
+pub(crate) fn skip_earlier_spans(
+    reader: &ViewReader<'_>,
+    mut from: Offset,
+    timestamp_ms: i64,
+) -> Result<Offset, StoreError> {
+    for level in 0..SPAN_BYTES.len() {
+        let first = span_key(level, from);
+        let last = span_key(level, Offset::MAX);
+        let range = (Bound::Included(&first[..]), Bound::Included(&last[..]));
+        for (key, value) in reader.range(SPANS, range, Direction::Ascending, SPANS_PER_QUERY)? {
+            if reader.decode::<Option<i64>>(SPANS, &value)? >= Some(timestamp_ms) {
+                break;
+            }
+            from = last_number(SPANS, &key)? + 1;
+        }
+    }
+    Ok(from)
 }
 
 /// The batches that have records with a key at offsets from `from` to `end` (exclusive), in order and at most `limit`.

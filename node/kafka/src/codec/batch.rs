@@ -8,9 +8,11 @@ use std::io::{self, Read};
 const LENGTH_END: usize = 12;
 const MAGIC: usize = 16;
 const CRC_END: usize = 21;
-pub(super) const HEADER_BYTES: usize = 61;
+/// Size of a [`BatchHeader`].
+pub const HEADER_BYTES: usize = 61;
 /// Bits of [`BatchHeader::attributes`].
 const COMPRESSION: u8 = 0x07;
+pub(super) const LOG_APPEND_TIME: i16 = 0x08;
 const TRANSACTIONAL_OR_CONTROL: i16 = 0x30;
 /// Limit on the records and headers of a batch together. An empty one takes 2 to 7 bytes encoded, and up to [`ELEMENT_BYTES`] decoded.
 const MAX_ELEMENTS: usize = 200_000;
@@ -216,19 +218,43 @@ fn put_nullable(to: &mut Vec<u8>, bytes: Option<&[u8]>) {
     to.put_slice(bytes.unwrap_or_default());
 }
 
-/// The timestamp of a record for Kafka clients: that of its producer, or else its log time.
-pub fn timestamp(record: &Record) -> i64 {
-    record.event_time_ms.unwrap_or((record.time.0 / 1000).cast_signed())
+/// Appends batches with the first of these consecutive records, and as many more as fit into `max_bytes`. Returns their number.
+pub fn encode(records: &[Record], producer: Option<Producer>, max_bytes: usize, to: &mut Vec<u8>) -> usize {
+    let start = to.len();
+    let mut count = 0;
+    while count < records.len() {
+        let end = to.len();
+        let added = encode_batch(&records[count..], producer, max_bytes.saturating_sub(end - start), to);
+        if count > 0 && to.len() - start > max_bytes {
+            to.truncate(end);
+            break;
+        }
+        count += added;
+    }
+    count
 }
 
-/// Appends a batch with the first of these consecutive records, and as many more as fit into `max_bytes`. Returns their number.
-pub fn encode(records: &[Record], producer: Option<Producer>, max_bytes: usize, to: &mut Vec<u8>) -> usize {
-    let Some(first) = records.first() else { return 0 };
+/// Whether the timestamps of two records allow them to be in one batch.
+fn may_share_batch(first: &Record, other: &Record) -> bool {
+    match (first.event_time_ms, other.event_time_ms) {
+        // A batch has the differences to its first timestamp. Some clients decode them into 32 bits, or into nanoseconds. So one producer
+        // with a wrong time would spoil the timestamps of others.
+        (Some(first), Some(other)) => first.abs_diff(other) <= i32::MAX as u64,
+        // A batch of the type LogAppendTime has one timestamp for all its records.
+        (None, None) => first.timestamp_ms() == other.timestamp_ms(),
+        _ => false,
+    }
+}
+
+/// Appends one batch with the first record, and as many more as fit. Returns their number.
+fn encode_batch(records: &[Record], producer: Option<Producer>, max_bytes: usize, to: &mut Vec<u8>) -> usize {
+    let first = &records[0];
     let Producer { id, epoch, sequence } = producer.unwrap_or(Producer { id: -1, epoch: -1, sequence: -1 });
     let offset = first.offset.cast_signed();
-    let first_time = timestamp(first);
+    let first_time = first.timestamp_ms();
     let mut header = BatchHeader {
         offset,
+        attributes: if first.event_time_ms.is_none() { LOG_APPEND_TIME } else { 0 },
         first_time,
         max_time: first_time,
         producer: id,
@@ -241,7 +267,7 @@ pub fn encode(records: &[Record], producer: Option<Producer>, max_bytes: usize, 
     to.put_bytes(0, HEADER_BYTES);
 
     let mut part = Vec::new();
-    for record in records {
+    for record in records.iter().take_while(|record| may_share_batch(first, record)) {
         part.clear();
         put_record(&mut part, record, header.count, first_time);
         let end = to.len();
@@ -253,7 +279,7 @@ pub fn encode(records: &[Record], producer: Option<Producer>, max_bytes: usize, 
 
         header.last_offset_delta = header.count;
         header.count += 1;
-        header.max_time = header.max_time.max(timestamp(record));
+        header.max_time = header.max_time.max(record.timestamp_ms());
     }
 
     part.clear();
@@ -267,7 +293,7 @@ pub fn encode(records: &[Record], producer: Option<Producer>, max_bytes: usize, 
 fn put_record(to: &mut Vec<u8>, record: &Record, offset_delta: i32, first_time: i64) {
     // The attributes.
     to.push(0);
-    put_varint(to, timestamp(record).wrapping_sub(first_time));
+    put_varint(to, record.timestamp_ms() - first_time);
     put_varint(to, offset_delta.into());
     put_nullable(to, record.key.as_deref());
     put_nullable(to, (!record.null_value).then_some(&record.value));
@@ -277,6 +303,14 @@ fn put_record(to: &mut Vec<u8>, record: &Record, offset_delta: i32, first_time: 
         put_nullable(to, Some(name.as_bytes()));
         put_nullable(to, (!null_value).then_some(value));
     }
+}
+
+/// Divides the result of [`encode`] into its batches.
+pub fn split(mut batches: Bytes) -> impl Iterator<Item = Bytes> {
+    std::iter::from_fn(move || {
+        let header: BatchHeader = Reader::new(batches.clone(), 0).read().ok()?;
+        Some(batches.split_to(batches.len().min(LENGTH_END + header.length as usize)))
+    })
 }
 
 /// Sets the length and the checksum of a batch.

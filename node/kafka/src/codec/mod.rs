@@ -263,6 +263,8 @@ pub fn fuzz(data: &[u8]) {
         let timed = records
             .into_iter()
             .map(|record| corduroy_proto::NewRecord { event_time_ms: record.event_time_ms.or(Some(0)), ..record });
-        assert_eq!(batch::decode(encoded.into(), 8 << 20), Ok((producer, timed.collect())));
+        let decoded =
+            batch::split(encoded.into()).flat_map(|one| batch::decode(one, 8 << 20).expect("it was just encoded").1);
+        assert_eq!(Vec::from_iter(decoded), Vec::from_iter(timed));
     }
 }

@@ -90,3 +90,31 @@ fn each_compression_is_unpacked_to_its_end_and_within_the_limit() {
         assert_eq!(twice.map_err(|error| error.code), Err(Code::INVALID_RECORD), "{compression}");
     }
 }
+
+#[test]
+fn records_with_distant_times_or_other_clocks_share_no_batch() {
+    const NOW: i64 = 1_800_000_000_000;
+    let event_times = [Some(NOW * 1000), Some(NOW), Some(NOW - 5), Some(i64::MIN), None, None, None];
+    let log_times = [7000, 7000, 7000, 7000, 7000, 7999, 8000];
+    let record = |at: usize| {
+        NewRecord { event_time_ms: event_times[at], ..NewRecord::new("x") }.at(at as u64, Timestamp(log_times[at]))
+    };
+    let records = Vec::from_iter((0..7).map(record));
+
+    let mut encoded = Vec::new();
+    assert_eq!(batch::encode(&records, None, usize::MAX, &mut encoded), 7);
+    let headers = batch::split(encoded.clone().into()).map(|one| Reader::new(one, 0).read::<BatchHeader>().unwrap());
+    let found = Vec::from_iter(headers.map(|header| (header.offset, header.count, header.max_time, header.attributes)));
+    let log_time = batch::LOG_APPEND_TIME;
+    assert_eq!(
+        found,
+        [(0, 1, NOW * 1000, 0), (1, 2, NOW, 0), (3, 1, i64::MIN, 0), (4, 2, 7, log_time), (6, 1, 8, log_time)]
+    );
+
+    // The limit is for all batches together, and only the first record may exceed it.
+    for (max_bytes, count) in [(0, 1), (encoded.len() - 1, 6), (encoded.len(), 7)] {
+        let mut limited = Vec::new();
+        assert_eq!(batch::encode(&records, None, max_bytes, &mut limited), count);
+        assert!(count == 1 || limited.len() <= max_bytes);
+    }
+}
