@@ -132,7 +132,7 @@ impl Map {
     }
 
     fn alter_topic(&mut self, altered: pb::TopicAltered) {
-        let pb::TopicAltered { name, topic_id, replication, retention, alterations, is_paused } = altered;
+        let pb::TopicAltered { name, topic_id, replication, retention, alterations, is_paused, kafka } = altered;
         if let Some(topic) = self.topics.get_mut(&name).filter(|topic| topic.id == topic_id)
             && alterations.is_none_or(|seen| seen == topic.alterations)
         {
@@ -140,6 +140,7 @@ impl Map {
             topic.replication = if replication > 0 { replication } else { topic.replication };
             topic.retention = retention.map_or(topic.retention, Into::into);
             topic.is_paused = is_paused.unwrap_or(topic.is_paused);
+            topic.kafka = kafka.unwrap_or(topic.kafka);
         }
     }
 

@@ -37,7 +37,7 @@ impl Controller {
     }
 
     /// Creates a topic. Returns when this node has applied it.
-    pub(crate) async fn create_topic(&self, new: NewTopic) -> Result<Topic, LogError> {
+    pub(crate) async fn create_topic(&self, new: NewTopic, kafka: pb::KafkaSettings) -> Result<Topic, LogError> {
         check_topic(&new, self.host.limits.partitions)?;
         check_retention(new.retention)?;
         // If the topic seems to exist, this node's map may be behind a deletion.
@@ -70,6 +70,7 @@ impl Controller {
             key_index: new.key_index,
             service: new.service.clone().unwrap_or_default(),
             retention: (new.retention != Retention::ALL).then(|| new.retention.into()),
+            kafka: (kafka != pb::KafkaSettings::default()).then_some(kafka),
             partitions: placed.into_iter().map(|replicas| pb::PartitionPlacement { replicas }).collect(),
         };
         self.propose(Event::TopicCreated(created)).await?;
@@ -101,18 +102,30 @@ impl Controller {
             candidates(&wanted, &nodes, &map.nodes)?;
         }
 
-        self.alter(name, replication, None, None).await
+        self.alter(name, pb::TopicAltered { replication, ..Default::default() }).await
     }
 
     /// Changes which records a topic keeps. Returns when this node has applied it.
     pub(crate) async fn set_retention(&self, name: &str, retention: Retention) -> Result<Topic, LogError> {
         check_retention(retention)?;
-        self.alter(name, 0, Some(retention.into()), None).await
+        self.alter(name, pb::TopicAltered { retention: Some(retention.into()), ..Default::default() }).await
+    }
+
+    /// As [`Controller::set_retention`], and changes the settings for the Kafka port with the same event.
+    pub(crate) async fn set_kafka_settings(
+        &self,
+        name: &str,
+        retention: Retention,
+        kafka: pb::KafkaSettings,
+    ) -> Result<Topic, LogError> {
+        check_retention(retention)?;
+        let change = pb::TopicAltered { retention: Some(retention.into()), kafka: Some(kafka), ..Default::default() };
+        self.alter(name, change).await
     }
 
     /// Pauses or resumes the service of a topic. Returns when this node has applied it.
     pub(crate) async fn set_paused(&self, name: &str, is_paused: bool) -> Result<(), LogError> {
-        self.alter(name, 0, None, Some(is_paused)).await.map(drop)
+        self.alter(name, pb::TopicAltered { is_paused: Some(is_paused), ..Default::default() }).await.map(drop)
     }
 
     fn topic_id(&self, name: &str) -> Result<u32, LogError> {
@@ -120,22 +133,16 @@ impl Controller {
         id.ok_or_else(|| self.missing_topic(name))
     }
 
-    /// Changes the settings of a topic. A `replication` of 0, and `None`, keep the current values.
+    /// Changes the settings of a topic. `change` needs only the settings that change.
     ///
     /// A request that was delayed does not undo a later one: its sender may have given up, and gone on at another node.
-    async fn alter(
-        &self,
-        name: &str,
-        replication: u32,
-        retention: Option<pb::Retention>,
-        is_paused: Option<bool>,
-    ) -> Result<Topic, LogError> {
+    async fn alter(&self, name: &str, change: pb::TopicAltered) -> Result<Topic, LogError> {
+        let pb::TopicAltered { replication, retention, is_paused, kafka, .. } = change;
         let began = Instant::now();
         let topic_id = self.topic_id(name)?;
         loop {
             let alterations = self.map.get().topics.get(name).map(|plan| plan.alterations);
-            let altered =
-                pb::TopicAltered { name: name.into(), topic_id, replication, retention, alterations, is_paused };
+            let altered = pb::TopicAltered { name: name.into(), topic_id, alterations, ..change };
             self.propose(Event::TopicAltered(altered)).await?;
 
             let map = self.map.get();
@@ -143,7 +150,8 @@ impl Controller {
             let plan = plan.ok_or_else(|| LogError::UnknownTopic(name.into()))?;
             let has_retention = retention.is_none_or(|wanted| plan.retention == wanted.into());
             let has_pause = is_paused.is_none_or(|wanted| plan.is_paused == wanted);
-            if has_retention && has_pause && [0, plan.replication].contains(&replication) {
+            let has_kafka = kafka.is_none_or(|wanted| plan.kafka == wanted);
+            if has_retention && has_pause && has_kafka && [0, plan.replication].contains(&replication) {
                 return Ok(topic(&map, name, plan));
             }
             if began.elapsed() > LOOKUP_TIME {

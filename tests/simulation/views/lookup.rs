@@ -113,7 +113,7 @@ fn search_by_timestamp_finds_the_first_kept_record_in_any_order() {
             check_timestamps(&partition, &all).await;
 
             // The record that is far ahead no longer counts once it is deleted.
-            let retention = corduroy_log::Retention { age: None, bytes: Some(1_000_000) };
+            let retention = corduroy_log::Retention { age: None, bytes: Some(1_150_000) };
             log.set_retention(TOPIC, retention).await.unwrap();
             corduroy_log::world::sleep(Duration::from_secs(120)).await;
             let start = partition.offsets(Consistency::Linearizable).await.unwrap().start;

@@ -27,6 +27,7 @@ pub(crate) struct TopicPlan {
     /// If set, only nodes that run this service get replicas.
     pub service: Option<String>,
     pub retention: Retention,
+    pub kafka: pb::KafkaSettings,
     /// An operator has paused its service.
     pub is_paused: bool,
     /// How often its settings were altered.
@@ -44,6 +45,7 @@ impl TopicPlan {
             key_index: created.key_index,
             service: Some(created.service).filter(|service| !service.is_empty()),
             retention: created.retention.unwrap_or_default().into(),
+            kafka: created.kafka.unwrap_or_default(),
             is_paused: false,
             alterations: 0,
             partitions: created.partitions.into_iter().map(|placed| PartitionPlan::new(placed.replicas)).collect(),
@@ -80,6 +82,7 @@ impl TopicPlan {
             key_index: self.key_index,
             service: self.service.clone().unwrap_or_default(),
             retention: (self.retention != Retention::ALL).then(|| self.retention.into()),
+            kafka: (self.kafka != pb::KafkaSettings::default()).then_some(self.kafka),
             partitions: founders.collect(),
         };
 

@@ -265,6 +265,17 @@ fn pause_is_in_checkpoints_and_a_late_one_cannot_undo_a_resume() {
 }
 
 #[test]
+fn kafka_settings_survive_other_changes_and_checkpoints() {
+    let topic_id = map_after([]).topics["order"].id;
+    let altered =
+        |kafka| Event::TopicAltered(pb::TopicAltered { name: "order".into(), topic_id, kafka, ..Default::default() });
+    let settings = pb::KafkaSettings { max_batch_bytes: Some(0), uses_log_time: true };
+
+    let map = map_after([altered(Some(settings)), altered(None)]);
+    assert_eq!(Map::from(pb::ClusterState::from(&map)).topics["order"].kafka, settings);
+}
+
+#[test]
 fn replaced_node_does_not_hold_back_versions() {
     let newcomer =
         pb::NodeRegistered { incarnation: Bytes::from_static(b"four"), protocol: FIRST + 2, ..Default::default() };

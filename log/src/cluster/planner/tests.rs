@@ -13,6 +13,7 @@ fn topic(id: u32, replication: u32, partitions: Vec<Vec<NodeId>>) -> TopicPlan {
         key_index: false,
         service: None,
         retention: Default::default(),
+        kafka: Default::default(),
         is_paused: false,
         alterations: 0,
         partitions,
