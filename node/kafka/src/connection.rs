@@ -10,6 +10,7 @@
 //! for clients until it is dropped.
 use crate::{
     codec::{Code, Field, Reader, frame, messages::*},
+    configs,
     context::{Context, NoResponse, check_in_cluster},
     fetch::{self, Positions},
     groups,
@@ -305,7 +306,10 @@ async fn answer(cx: &mut Context, remembered: &mut Remembered, request: Request)
         Request::Metadata(request) => encode(header, topics::metadata(cx, request).await?),
         Request::CreateTopics(request) => encode(header, topics::create(cx, request).await),
         Request::DeleteTopics(request) => encode(header, topics::delete(cx, request).await),
-        Request::DescribeConfigs(request) => encode(header, topics::describe_configs(cx, request)),
+        Request::DescribeConfigs(request) => encode(header, configs::describe(cx, request).await),
+        Request::AlterConfigs(request) => encode(header, configs::replace(cx, request).await),
+        Request::IncrementalAlterConfigs(request) => encode(header, configs::change(cx, request).await),
+        Request::DescribeLogDirs(request) => encode(header, topics::describe_log_dirs(cx, request)),
         Request::InitProducerId(request) => encode(header, produce::init_producer(cx, request)),
         Request::Produce(_) => unreachable!("it is submitted when it is received"),
         Request::Fetch(request) => {
@@ -318,11 +322,12 @@ async fn answer(cx: &mut Context, remembered: &mut Remembered, request: Request)
         Request::SyncGroup(request) => encode(header, groups::sync(cx, request).await),
         Request::Heartbeat(request) => encode(header, groups::heartbeat(cx, request).await),
         Request::LeaveGroup(request) => encode(header, groups::leave(cx, request).await),
-        Request::ListGroups(_) => encode(header, groups::list(cx).await),
+        Request::ListGroups(request) => encode(header, groups::list(cx, request).await),
         Request::DescribeGroups(request) => encode(header, groups::describe(cx, request).await?),
         Request::DeleteGroups(request) => encode(header, groups::delete(cx, request).await),
         Request::OffsetCommit(request) => encode(header, offsets::commit(cx, request).await),
         Request::OffsetFetch(request) => encode(header, offsets::fetch(cx, request).await),
+        Request::OffsetDelete(request) => encode(header, offsets::delete(cx, request).await),
         Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
             return Err(NoResponse::UnexpectedSignIn);
         }

@@ -11,13 +11,13 @@ use corduroy_log::{check_cursor_name, check_topic_name};
 use corduroy_proto::{
     Backoff,
     groups::{
-        ClassicAssignment, ClassicGroup, ClassicJoin, ClassicSync, Group, GroupCall, Member, Protocol, Subscription,
-        TopicPartitions, Verdict, group_call::Action,
+        ClassicAssignment, ClassicGroup, ClassicJoin, ClassicSync, Group, GroupCall, GroupSummary, Member, Ownership,
+        Protocol, Subscription, TopicPartitions, Verdict, group_call::Action,
     },
 };
 use corduroy_runtime::{
     access::{Right, consumer_of},
-    groups::GroupError,
+    groups::{GroupError, summary},
 };
 use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 use tokio::time::sleep;
@@ -28,6 +28,10 @@ const SESSION_TIMEOUT_MS: RangeInclusive<u32> = 1000..=1_800_000;
 const POLL: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 /// Maximum number of assignors of a member. Each is compared with those of all others.
 const MAX_PROTOCOLS: usize = 16;
+/// The protocol type of groups that read topics.
+pub(crate) const CONSUMER: &str = "consumer";
+/// The type of all groups for tools: those of other types would need other requests.
+const CLASSIC: &str = "classic";
 
 pub(crate) fn check_group(cx: &Context, name: &str) -> Result<(), Error> {
     check_cursor_name(name).map_err(|error| Code::INVALID_GROUP_ID.because(error))?;
@@ -257,7 +261,7 @@ pub(crate) async fn leave(cx: &Context, request: LeaveGroup) -> LeaveGroupRespon
     response
 }
 
-pub(crate) async fn list(cx: &Context) -> ListGroupsResponse {
+pub(crate) async fn list(cx: &Context, request: ListGroups) -> ListGroupsResponse {
     // Tools ask every broker and concatenate the lists, so only the coordinator returns groups.
     if cx.coordinator().is_some_and(|broker| broker.id != cx.log().node() as i32) {
         return ListGroupsResponse::default();
@@ -268,9 +272,18 @@ pub(crate) async fn list(cx: &Context) -> ListGroupsResponse {
     };
 
     let visible = all.into_iter().filter(|group| may_see(cx, &group.name));
-    let groups = visible
-        .map(|group| GroupListing { name: group.name, protocol_type: group.protocol_type.unwrap_or_default() })
-        .collect();
+    let listings = visible.map(|group| GroupListing {
+        state: state_of(&group).into(),
+        kind: CLASSIC.into(),
+        name: group.name,
+        protocol_type: group.protocol_type.unwrap_or(CONSUMER.into()),
+    });
+
+    let states = BTreeSet::from_iter(request.states.iter().map(|state| state.to_ascii_lowercase()));
+    let is_type_wanted =
+        request.types.is_empty() || request.types.iter().any(|kind| kind.eq_ignore_ascii_case(CLASSIC));
+    let is_state_wanted = |state: &str| states.is_empty() || states.contains(&state.to_ascii_lowercase());
+    let groups = listings.filter(|group| is_type_wanted && is_state_wanted(&group.state)).collect();
     ListGroupsResponse { groups, ..Default::default() }
 }
 
@@ -298,24 +311,54 @@ pub(crate) async fn describe(cx: &Context, request: DescribeGroups) -> Result<De
     Ok(response)
 }
 
-fn description(Group { name, classic, members, .. }: Group) -> GroupDescription {
-    let state = match &classic {
-        _ if members.is_empty() => "Empty",
-        Some(ClassicGroup { is_rebalancing: true, .. }) => "PreparingRebalance",
-        Some(ClassicGroup { is_assigned: false, .. }) => "CompletingRebalance",
+fn state_of(group: &GroupSummary) -> &'static str {
+    match group {
+        GroupSummary { members: 0, .. } => "Empty",
+        GroupSummary { awaits_assignment: true, .. } => "CompletingRebalance",
+        GroupSummary { is_rebalancing: true, .. } => "PreparingRebalance",
         _ => "Stable",
-    };
-    let ClassicGroup { protocol_type, protocol, .. } = classic.unwrap_or_default();
-    let protocol = if state == "Stable" { protocol } else { String::new() };
-
-    GroupDescription {
-        members: members.into_iter().map(|member| describe_member(member, &protocol)).collect(),
-        name,
-        state: state.into(),
-        protocol_type,
-        protocol,
-        ..Default::default()
     }
+}
+
+fn description(group: Group) -> GroupDescription {
+    let state = state_of(&summary(&group));
+    let Group { name, classic, members, partitions, .. } = group;
+    let described = GroupDescription { name, state: state.into(), ..Default::default() };
+
+    // Kafka's tools show partitions only for the protocol type of consumers.
+    let Some(ClassicGroup { protocol_type, protocol, .. }) = classic else {
+        let members = members.into_iter().map(|member| describe_worker(member, &partitions)).collect();
+        return GroupDescription { protocol_type: CONSUMER.into(), protocol: "corduroy".into(), members, ..described };
+    };
+
+    let protocol = if state == "Stable" { protocol } else { String::new() };
+    let members = members.into_iter().map(|member| describe_member(member, &protocol)).collect();
+    GroupDescription { protocol_type, protocol, members, ..described }
+}
+
+/// Describes a member to which the coordinator assigns partitions, such as a Rust worker, as if it were a Kafka consumer.
+fn describe_worker(member: Member, partitions: &[Ownership]) -> MemberDescription {
+    let owned = Vec::from_iter(partitions.iter().filter(|partition| partition.owner == member.id));
+    let assigned = member.subscriptions.iter().map(|subscription| {
+        let of_topic = owned.iter().filter(|owned| owned.topic_id == subscription.topic_id);
+        Topic { name: subscription.topic.clone(), partitions: of_topic.map(|owned| owned.partition).collect() }
+    });
+    let assigned = assigned.filter(|topic| !topic.partitions.is_empty()).collect();
+    let subscribed = member.subscriptions.iter().map(|subscription| subscription.topic.clone()).collect();
+
+    MemberDescription {
+        metadata: without_user_data(&ConsumerSubscription { version: 0, topics: subscribed }),
+        assignment: without_user_data(&ConsumerAssignment { version: 0, topics: assigned }),
+        ..describe_member(member, "")
+    }
+}
+
+/// Encodes a subscription or an assignment. Its last field, the data of the assignor, is empty.
+fn without_user_data(fields: &impl Field) -> Bytes {
+    let mut bytes = Vec::new();
+    fields.write(&mut bytes, 0);
+    Bytes::new().write(&mut bytes, 0);
+    bytes.into()
 }
 
 fn describe_member(member: Member, protocol: &str) -> MemberDescription {

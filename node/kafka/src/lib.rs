@@ -4,11 +4,11 @@
 //!
 //! ```text
 //! connection ─▶ codec ─┬▶ produce, fetch ─▶ the partitions that this node leads
-//!                      ├▶ topics ─────────▶ the cluster map
+//!                      ├▶ topics, configs ▶ the cluster map
 //!                      └▶ groups, offsets ▶ the coordinator and the cursors, on any node
 //! ```
 //!
-//! **Invariant**: the port stores nothing. Records, producers, groups and offsets are those of the log.
+//! **Invariant**: the port stores nothing. Records, producers, settings, groups and offsets are those of the log.
 //!
 //! **Invariant**: requests, unpacked batches and responses count towards the node's memory for clients.
 #[doc(hidden)]
@@ -16,7 +16,12 @@ pub mod codec;
 
 mod context;
 
+mod settings;
+
 mod topics;
+
+mod configs;
+
 mod withheld;
 
 mod produce;

@@ -1,4 +1,6 @@
-//! OffsetCommit and OffsetFetch. A group's offset is stored in the partition that it refers to, as a cursor with the name of the group.
+//! OffsetCommit, OffsetFetch and OffsetDelete. A group's offset is stored in the partition that it refers to, as a cursor with the name
+//! of the group.
+//!
 //! Each commit carries a fence: a number that the coordinator raises with every generation. A cursor refuses a commit with a lower fence
 //! than its own, so a member of an old generation cannot overwrite a newer offset.
 //!
@@ -6,10 +8,11 @@
 use crate::{
     codec::{Code, Error, messages::*},
     context::{Context, code_of, flatten, for_each_partition},
-    groups::{call, check_visible, group_error, sender},
+    groups::{CONSUMER, call, check_group, check_visible, group_error, sender},
+    list_offsets::EARLIEST,
 };
 use corduroy_log::{Consistency, Cursor, LogError, check_topic_name};
-use corduroy_proto::groups::{FenceRequest, group_call::Action};
+use corduroy_proto::groups::{FenceRequest, Group, group_call::Action};
 use corduroy_runtime::{access::Right, kafka_port::RequestError};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +28,12 @@ fn try_again(cx: &Context) -> Code {
 }
 
 fn check_committable(cx: &Context, topic: &str) -> Result<(), Error> {
-    check_topic_name(topic).map_err(|error| Code::INVALID_TOPIC.because(error))?;
+    check_topic_name(topic).map_err(|error| match topic.starts_with('_') {
+        true => cx.logged(
+            Code::INVALID_TOPIC.because("groups have no offsets in the topics of the nodes: read them without commits"),
+        ),
+        false => Code::INVALID_TOPIC.because(error),
+    })?;
     cx.check_read(topic)
 }
 
@@ -71,8 +79,18 @@ async fn commit_one(
         return Err(Code::REBALANCE_IN_PROGRESS.because(format!("{topic}/{index} has no majority")));
     }
 
-    let commit =
-        |fence| cx.session.commit_cursor((topic, *index), &request.group, offset.cast_unsigned(), fence, metadata);
+    let offset = match *offset {
+        // KafkaJS resets a group to the start with this value, which a cursor cannot store. A group without an offset may skip to the end.
+        EARLIEST => {
+            let offsets = cx.log().offsets(topic, *index, Consistency::Linearizable).await;
+            offsets.map_err(|error| cursor_error(cx, error.into()))?.start
+        }
+        // For clients, a negative offset means that the group has none.
+        ..0 => return delete_cursor(cx, &request.group, topic, *index).await,
+        offset => offset.cast_unsigned(),
+    };
+
+    let commit = |fence| cx.session.commit_cursor((topic, *index), &request.group, offset, fence, metadata);
     let committed = match commit(own_fence).await {
         // The cursor has a higher fence. If a later generation has set it, the coordinator now refuses this member. Otherwise the group
         // gets a fence above it, and the commit is repeated.
@@ -82,16 +100,65 @@ async fn commit_one(
         committed => committed,
     };
 
-    committed.map(drop).map_err(|error| match error {
+    committed.map(drop).map_err(|error| cursor_error(cx, error))
+}
+
+async fn delete_cursor(cx: &Context, group: &str, topic: &str, index: u32) -> Result<(), Error> {
+    cx.session.delete_cursor(topic, index, group).await.map_err(|error| cursor_error(cx, error))
+}
+
+fn cursor_error(cx: &Context, error: RequestError) -> Error {
+    match error {
         RequestError::Denied(denied) => cx.logged(Code::GROUP_AUTHORIZATION_FAILED.because(denied)),
         RequestError::Log(error @ (LogError::UnknownTopic(_) | LogError::PartitionOutOfRange { .. })) => error.into(),
         RequestError::Log(error @ LogError::OffsetOutOfRange { .. }) => cx.logged(error.into()),
         RequestError::Log(LogError::TooMany { .. }) => cx.logged(Code::INVALID_COMMIT_OFFSET_SIZE.because(error)),
         _ => try_again(cx).because(error),
-    })
+    }
 }
 
-pub(crate) async fn fetch(cx: &Context, OffsetFetch { group, topics }: OffsetFetch) -> OffsetFetchResponse {
+pub(crate) async fn delete(cx: &Context, request: OffsetDelete) -> OffsetDeleteResponse {
+    let group = &match consumer_group(cx, &request.group).await {
+        Ok(group) => group,
+        Err(error) => return OffsetDeleteResponse { error: error.code, ..Default::default() },
+    };
+    let subscriptions = group.members.iter().flat_map(|member| &member.subscriptions);
+    let subscribed = &BTreeSet::from_iter(subscriptions.map(|subscription| &*subscription.topic));
+
+    let answer = |topic, &index| async move {
+        let deleted = match check_committable(cx, topic) {
+            Ok(()) if subscribed.contains(topic) => {
+                Err(Code::GROUP_SUBSCRIBED_TO_TOPIC.because("a member reads the topic"))
+            }
+            Ok(()) => delete_cursor(cx, &group.name, topic, index).await,
+            Err(error) => Err(error),
+        };
+        CommitResult { index, error: code_of(deleted) }
+    };
+    let topics = for_each_partition(&request.topics, answer).await;
+    OffsetDeleteResponse { error: error_to_retry(&topics, |result| result.error), topics, ..Default::default() }
+}
+
+/// A group of which it is known what its members read.
+async fn consumer_group(cx: &Context, name: &str) -> Result<Group, Error> {
+    check_group(cx, name)?;
+    let group = cx.session.groups().get(name).await.map_err(|error| group_error(cx, error))?;
+
+    match &group.classic {
+        Some(classic) if classic.protocol_type != CONSUMER && !group.members.is_empty() => {
+            Err(Code::NON_EMPTY_GROUP.because("the group has members that are not consumers"))
+        }
+        _ => Ok(group),
+    }
+}
+
+/// The first error of a partition that is from [`try_again`]. Clients look for these codes only in the response as a whole.
+fn error_to_retry<P>(topics: &[Topic<P>], error_of: impl Fn(&P) -> Code) -> Code {
+    let mut errors = topics.iter().flat_map(|topic| &topic.partitions).map(error_of);
+    errors.find(|code| [Code::COORDINATOR_LOAD_IN_PROGRESS, Code::NOT_COORDINATOR].contains(code)).unwrap_or_default()
+}
+
+pub(crate) async fn fetch(cx: &Context, OffsetFetch { group, topics, .. }: OffsetFetch) -> OffsetFetchResponse {
     let is_all = topics.is_none();
     let (mut asked, refusal) = match (topics, check_visible(cx, &group)) {
         (None, Ok(())) => match partitions_of(cx, &group).await {
@@ -115,11 +182,7 @@ pub(crate) async fn fetch(cx: &Context, OffsetFetch { group, topics }: OffsetFet
     };
     let mut topics = for_each_partition(&asked, answer).await;
 
-    // From version 2 on, clients look for these codes only in the response as a whole.
-    let mut errors = topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error);
-    let error = refusal
-        .or(errors.find(|code| [Code::COORDINATOR_LOAD_IN_PROGRESS, Code::NOT_COORDINATOR].contains(code)))
-        .unwrap_or_default();
+    let error = refusal.unwrap_or_else(|| error_to_retry(&topics, |partition| partition.error));
 
     if is_all {
         topics.iter_mut().for_each(|topic| topic.partitions.retain(|partition| partition.offset >= 0));

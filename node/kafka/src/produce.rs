@@ -19,7 +19,8 @@ use crate::{
     },
     context::{Context, arrange, flatten, millis},
 };
-use corduroy_log::{Ack, AppendOptions, LogError, ProducerStamp};
+use corduroy_log::{Ack, AppendOptions, LogError, NewRecord, ProducerStamp};
+use corduroy_proto::v1::KafkaSettings;
 use futures::{
     TryFutureExt as _,
     future::{BoxFuture, join_all},
@@ -97,7 +98,14 @@ impl Outcomes {
     }
 }
 
-type PendingAck = BoxFuture<'static, Result<Ack, Error>>;
+/// A batch that is stored.
+struct Appended {
+    ack: Ack,
+    /// The topic has `message.timestamp.type=LogAppendTime`.
+    has_log_time: bool,
+}
+
+type PendingAck = BoxFuture<'static, Result<Appended, Error>>;
 
 /// Submits the batches of a request in order. Once this returns, the next request may be submitted. The returned future yields the
 /// response.
@@ -150,9 +158,12 @@ pub(crate) async fn submit<'c>(
     if may_pipeline { Box::pin(response) } else { Box::pin(std::future::ready(response.await)) }
 }
 
-fn to_result(index: u32, ack: Result<Ack, Error>) -> ProduceResult {
+fn to_result(index: u32, ack: Result<Appended, Error>) -> ProduceResult {
     match ack {
-        Ok(ack) => ProduceResult { index, offset: ack.first_offset.cast_signed(), ..Default::default() },
+        Ok(Appended { ack, has_log_time }) => {
+            let append_time = if has_log_time { (ack.time.0 / 1000).cast_signed() } else { -1 };
+            ProduceResult { index, offset: ack.first_offset.cast_signed(), append_time, ..Default::default() }
+        }
         Err(Error { code, text }) => ProduceResult { index, error: code, text: Some(text), ..Default::default() },
     }
 }
@@ -175,6 +186,8 @@ async fn submit_batch(
     deadline: Instant,
 ) -> Result<PendingAck, Error> {
     let partition = cx.led_partition(topic, request.index)?;
+    let settings = cx.log().kafka_settings(topic);
+    check_batch_size(settings, topic, &request.records).map_err(|error| cx.logged(error))?;
 
     let bytes = request.records.clone();
     let limit = cx.log().limits().batch_bytes as usize;
@@ -190,7 +203,12 @@ async fn submit_batch(
         true => spawn_blocking(decode).await.map_err(|error| Code::INVALID_RECORD.because(error))?,
         false => decode(),
     };
-    let (producer, records) = decoded.map_err(|error| cx.logged(error))?;
+    let (producer, mut records) = decoded.map_err(|error| cx.logged(error))?;
+    check_record_sizes(&records, cx.log().limits().record_bytes).map_err(|error| cx.logged(error))?;
+    let has_log_time = settings.uses_log_time;
+    if has_log_time {
+        records.iter_mut().for_each(|record| record.event_time_ms = None);
+    }
 
     let options = AppendOptions { producer: producer.map(|producer| to_stamp(cx, producer)), expect: None };
     let may_overtake = |stamp: ProducerStamp| stamp.sequence > 0 && !partition.knows_producer(&stamp.producer);
@@ -206,8 +224,27 @@ async fn submit_batch(
         match partition.submit_with(&records, &options) {
             // Retry here: after an error, a producer that is not idempotent would resend this batch behind later ones.
             Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline => sleep(retry_after).await,
-            ack => return Ok(Box::pin(ack?.map_err(translate))),
+            ack => return Ok(Box::pin(ack?.map_ok(move |ack| Appended { ack, has_log_time }).map_err(translate))),
         }
+    }
+}
+
+/// Applies `max.message.bytes`, which is for a batch as it is sent.
+fn check_batch_size(settings: KafkaSettings, topic: &str, batch: &[u8]) -> Result<(), Error> {
+    match settings.max_batch_bytes {
+        Some(limit) if batch.len() > limit as usize => Err(Code::MESSAGE_TOO_LARGE
+            .because(format!("a batch for {topic} has more than {limit} bytes: raise max.message.bytes of the topic"))),
+        _ => Ok(()),
+    }
+}
+
+/// The log would refuse such a record too, but not explain why compression does not help.
+fn check_record_sizes(records: &[NewRecord], limit: u64) -> Result<(), Error> {
+    match records.iter().any(|record| record.size() > limit) {
+        true => Err(Code::MESSAGE_TOO_LARGE.because(format!(
+            "a record has more than {limit} bytes when it is unpacked, as it is stored: raise limits.record on all nodes"
+        ))),
+        false => Ok(()),
     }
 }
 

@@ -27,8 +27,9 @@ impl Client {
     async fn connect(log: &Log, node: u64) -> (Self, MetadataResponse) {
         loop {
             let mut client = Client(TcpStream::connect(&log.members()[node as usize - 1].kafka).await.unwrap());
-            if let Ok(metadata) =
-                client.try_ask(Metadata { topics: Some(vec!["T".into()]), ..Default::default() }).await
+            if let Ok(metadata) = client
+                .try_ask(Metadata { topics: Some(vec![TopicName { id: 0, name: "T".into() }]), ..Default::default() })
+                .await
             {
                 return (client, metadata);
             }
@@ -64,7 +65,7 @@ impl Client {
 
     async fn committed(&mut self) -> (Code, i64) {
         let twice = vec![Topic { name: "T".into(), partitions: vec![0, 0] }];
-        let response = self.ask(OffsetFetch { group: "g".into(), topics: Some(twice) }).await;
+        let response = self.ask(OffsetFetch { group: "g".into(), topics: Some(twice), ..Default::default() }).await;
         assert_eq!(response.topics[0].partitions.len(), 1, "a partition is answered once");
         (response.error, only(response.topics).offset)
     }
@@ -172,6 +173,26 @@ async fn script() {
     assert_eq!(member.next_up_to(2).await.unwrap().unwrap().records[0].offset, 1);
     member.close().await.unwrap();
     assert_eq!(at_leader(log, async |mut client| client.committed().await).await, (Code::NONE, 3));
+
+    // The offset -1 deletes the cursor, and -2 is the start. Neither is a large number.
+    for (offset, expected) in [(-1, -1), (-2, 0), (-1001, -1), (3, 3)] {
+        let commit = async |mut client: Client| {
+            let topics = topic(CommitPartition { offset, ..Default::default() });
+            match only(client.ask(OffsetCommit { group: "g".into(), topics, ..Default::default() }).await.topics).error
+            {
+                Code::NONE => client.committed().await,
+                error => (error, 0),
+            }
+        };
+        assert_eq!(at_leader(log, commit).await, (Code::NONE, expected), "offset {offset}");
+    }
+
+    let search_twice = async |mut client: Client| {
+        let partitions = Vec::from_iter([0, 1].map(|timestamp| OffsetQuery { timestamp, ..Default::default() }));
+        let request = ListOffsets { topics: vec![Topic { name: "T".into(), partitions }], ..Default::default() };
+        (only(client.ask(request).await.topics).error, 0)
+    };
+    assert_eq!(at_leader(log, search_twice).await.0, Code::INVALID_REQUEST);
 
     // Without a majority, no answer may reset a consumer. For a moment the last replica still believes that it leads.
     let mut running = Vec::from_iter(replicas.into_iter().filter(|node| *node != leader));

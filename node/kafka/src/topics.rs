@@ -1,27 +1,30 @@
-//! Kafka's requests about topics: Metadata, CreateTopics, DeleteTopics and DescribeConfigs.
+//! Kafka's requests about topics: Metadata, CreateTopics, DeleteTopics and DescribeLogDirs.
 use crate::{
     codec::{Code, Error, messages::*},
-    context::{Context, ELECTION_POLL, ELECTION_WAIT, NoResponse, check_name, code_of},
+    context::{Context, ELECTION_POLL, ELECTION_WAIT, NoResponse, check_name, code_of, flatten},
+    settings::{Capabilities, Settings},
 };
-use corduroy_log::{LogError, NewTopic, Retention};
+use corduroy_log::{LogError, NewTopic, PartitionInfo};
+use corduroy_proto::v1::KafkaSettings;
 use corduroy_runtime::access::Right;
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::{Instant, sleep};
 
 /// Topics that one Metadata request creates. The client asks again for the others.
 const MAX_AUTO_CREATED: usize = 16;
-/// Kinds of a [`Resource`], and the sources of their settings.
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
-const SET_FOR_TOPIC: i8 = 1;
-const SET_FOR_BROKER: i8 = 4;
 
 fn may_see(cx: &Context, topic: &str) -> bool {
     [Right::Read(topic), Right::Write(topic)].into_iter().any(|right| cx.session.principal().may(right))
 }
 
+/// Whether lists of all topics have this one. They leave out the topics of the nodes: a group cannot commit there, so a consumer that
+/// subscribes to a pattern must not find them.
+fn is_listed(cx: &Context, topic: &str) -> bool {
+    !topic.starts_with('_') && may_see(cx, topic)
+}
+
 /// Refuses a name that is invalid, or of a topic that the sender may neither read nor write.
-fn check_visible(cx: &Context, name: &str) -> Result<(), Error> {
+pub(crate) fn check_visible(cx: &Context, name: &str) -> Result<(), Error> {
     check_name(name)?;
     if may_see(cx, name) { Ok(()) } else { cx.require(Right::Read(name), name) }
 }
@@ -60,7 +63,8 @@ pub(crate) async fn metadata(cx: &Context, request: Metadata) -> Result<Metadata
 }
 
 /// Finds the topics with these names. Creates missing ones, if the request, the settings and the sender's rights allow that.
-async fn find_or_create(cx: &Context, names: Vec<String>, allows_creation: bool) -> FoundTopics {
+async fn find_or_create(cx: &Context, names: Vec<TopicName>, allows_creation: bool) -> FoundTopics {
+    let names = BTreeSet::from_iter(names.into_iter().map(|topic| topic.name));
     let may_create = allows_creation && cx.auto_create_partitions > 0 && cx.session.principal().may(Right::Admin);
     let is_current = match names.iter().find(|name| cx.log().topic(name).is_none()) {
         Some(name) => matches!(cx.session.find_topic(name).await, Ok(_) | Err(LogError::UnknownTopic(_))),
@@ -69,13 +73,17 @@ async fn find_or_create(cx: &Context, names: Vec<String>, allows_creation: bool)
 
     let mut creations_left = MAX_AUTO_CREATED;
     let mut found = Vec::new();
-    for name in BTreeSet::from_iter(names) {
+    for name in names {
         let mut missing = if is_current { Code::UNKNOWN_TOPIC_OR_PARTITION } else { Code::LEADER_NOT_AVAILABLE };
         if may_create && is_current && cx.log().topic(&name).is_none() && cx.session.check_writable(&name).is_ok() {
             missing = Code::LEADER_NOT_AVAILABLE;
             if let Some(left) = creations_left.checked_sub(1) {
                 creations_left = left;
-                match cx.session.create_topic(NewTopic::new(&name, cx.auto_create_partitions)).await {
+                match cx
+                    .session
+                    .create_topic(NewTopic::new(&name, cx.auto_create_partitions), KafkaSettings::default())
+                    .await
+                {
                     Ok(()) | Err(LogError::TopicExists(_)) => {}
                     Err(error) => drop(cx.logged(error.into())),
                 }
@@ -92,7 +100,11 @@ async fn find_or_create(cx: &Context, names: Vec<String>, allows_creation: bool)
 fn list_visible(cx: &Context) -> Result<FoundTopics, NoResponse> {
     // The response has no error code for the whole list, and an incomplete list would tell consumers that their topics are deleted.
     let all = cx.log().list_topics().map_err(NoResponse::NotInCluster)?;
-    Ok(all.into_iter().filter(|topic| may_see(cx, &topic.name)).map(|topic| (topic.name.clone(), Ok(topic))).collect())
+    Ok(all
+        .into_iter()
+        .filter(|topic| is_listed(cx, &topic.name))
+        .map(|topic| (topic.name.clone(), Ok(topic)))
+        .collect())
 }
 
 fn warn_if_leader_has_no_port(cx: &Context, name: &str, index: u32) {
@@ -129,12 +141,12 @@ fn describe_partition(
     PartitionMetadata { error, index, leader, replicas, in_sync, offline, ..Default::default() }
 }
 
-fn check_changeable(cx: &Context, name: &str) -> Result<(), Error> {
+pub(crate) fn check_changeable(cx: &Context, name: &str) -> Result<(), Error> {
     cx.require(Right::Admin, name)?;
     cx.session.check_writable(name).map_err(|error| Code::INVALID_TOPIC.because(error))
 }
 
-fn admin_error(error: LogError) -> Error {
+pub(crate) fn admin_error(error: LogError) -> Error {
     match error {
         LogError::Invalid(_) => Code::INVALID_REQUEST.because(error),
         LogError::TopicExists(_) | LogError::UnknownTopic(_) => error.into(),
@@ -145,9 +157,13 @@ fn admin_error(error: LogError) -> Error {
 pub(crate) async fn create(cx: &Context, request: CreateTopics) -> CreateTopicsResponse {
     let mut topics = Vec::new();
     for topic in request.topics {
-        let created = match new_topic(cx, &topic) {
-            Ok(new) if !request.only_validates => cx.session.create_topic(new).await.map_err(admin_error),
-            Ok(new) if cx.log().topic(&new.name).is_some() => Err(LogError::TopicExists(new.name).into()),
+        let created = match check_creation(cx, &topic) {
+            Ok(Creation { new, kafka }) if !request.only_validates => {
+                cx.session.create_topic(new, kafka).await.map_err(admin_error)
+            }
+            Ok(Creation { new, .. }) if cx.log().topic(&new.name).is_some() => {
+                Err(LogError::TopicExists(new.name).into())
+            }
             checked => checked.map(drop),
         };
         let (error, text) = created.map_or_else(|error| (error.code, Some(error.text)), |()| (Code::NONE, None));
@@ -156,7 +172,13 @@ pub(crate) async fn create(cx: &Context, request: CreateTopics) -> CreateTopicsR
     CreateTopicsResponse { topics, ..Default::default() }
 }
 
-fn new_topic(cx: &Context, topic: &TopicToCreate) -> Result<NewTopic, Error> {
+/// A topic that a request may create.
+struct Creation {
+    new: NewTopic,
+    kafka: KafkaSettings,
+}
+
+fn check_creation(cx: &Context, topic: &TopicToCreate) -> Result<Creation, Error> {
     check_changeable(cx, &topic.name)?;
     if !topic.assignments.is_empty() {
         return Err(Code::INVALID_REPLICA_ASSIGNMENT.because("Corduroy places replicas itself: give only their number"));
@@ -171,11 +193,17 @@ fn new_topic(cx: &Context, topic: &TopicToCreate) -> Result<NewTopic, Error> {
     }
 
     let partitions = partitions.unwrap_or(cx.auto_create_partitions.max(1));
-    Ok(NewTopic {
-        replication,
-        retention: retention(&topic.configs, partitions)?,
-        ..NewTopic::new(&topic.name, partitions)
-    })
+    let capabilities = Capabilities {
+        partitions,
+        replication: replication.unwrap_or_else(|| default_replication(cx)),
+        record_bytes: cx.log().limits().record_bytes,
+    };
+    let Settings { retention, kafka } = Settings::from_configs(&topic.configs, capabilities)?;
+    Ok(Creation { new: NewTopic { replication, retention, ..NewTopic::new(&topic.name, partitions) }, kafka })
+}
+
+pub(crate) fn default_replication(cx: &Context) -> u32 {
+    cx.log().nodes().len().min(3) as u32
 }
 
 /// Checks a number of partitions or replicas. `None`: the client asks for the default.
@@ -185,33 +213,6 @@ fn check_count(given: i32, max: u32, code: Code) -> Result<Option<u32>, Error> {
         _ if given == -1 => Ok(None),
         _ => Err(code.because(format!("expected 1 to {max}, or -1 for the default; found {given}"))),
     }
-}
-
-/// The retention that the settings of a new topic ask for. Refuses an unsupported setting if a client would notice its absence.
-fn retention(configs: &[Config], partitions: u32) -> Result<Retention, Error> {
-    let mut retention = Retention::ALL;
-    for Config { name, value } in configs {
-        let Some(value) = value else { continue };
-        let refusal = |why: &str| Code::INVALID_CONFIG.because(format!("{name}={value}: {why}"));
-        let limit =
-            || value.parse().map(|limit: i64| u64::try_from(limit).ok()).map_err(|_| refusal("expected a number"));
-
-        match (&**name, &**value) {
-            ("retention.ms", _) => {
-                retention.age = limit()?.map(|millis| Duration::from_secs(millis.div_ceil(1000).max(1)))
-            }
-            ("retention.bytes", _) => {
-                retention.bytes = limit()?.map(|bytes| bytes.max(1).saturating_mul(partitions.into()))
-            }
-            ("cleanup.policy", "delete")
-            | ("message.timestamp.type", "CreateTime")
-            | ("min.insync.replicas" | "compression.type", _) => {}
-            ("cleanup.policy", _) => return Err(refusal("Corduroy has no compaction")),
-            _ if name.starts_with("segment.") || name.starts_with("flush.") => {}
-            _ => return Err(refusal("Corduroy has no such setting")),
-        }
-    }
-    Ok(retention)
 }
 
 pub(crate) async fn delete(cx: &Context, request: DeleteTopics) -> DeleteTopicsResponse {
@@ -234,53 +235,21 @@ pub(crate) async fn delete(cx: &Context, request: DeleteTopics) -> DeleteTopicsR
     DeleteTopicsResponse { topics, ..Default::default() }
 }
 
-pub(crate) fn describe_configs(cx: &Context, request: DescribeConfigs) -> DescribeConfigsResponse {
-    let resources = request.resources.into_iter().map(|resource| describe_resource(cx, resource)).collect();
-    DescribeConfigsResponse { resources, ..Default::default() }
-}
+/// The sizes of the replicas on this node.
+pub(crate) fn describe_log_dirs(cx: &Context, request: DescribeLogDirs) -> DescribeLogDirsResponse {
+    let asked = request.topics.as_deref().map(|topics| BTreeSet::from_iter(flatten(topics)));
 
-fn describe_resource(cx: &Context, Resource { kind, name, keys }: Resource) -> ResourceConfigs {
-    let all = match configs(cx, kind, &name) {
-        Ok(all) => all,
-        Err(Error { code, text }) => {
-            return ResourceConfigs { error: code, text: Some(text), kind, name, configs: Vec::new() };
+    let mut sizes = BTreeMap::<String, Vec<ReplicaSize>>::new();
+    for partition in cx.log().partitions() {
+        let PartitionInfo { topic, partition: index, .. } = partition.info();
+        if is_listed(cx, &topic) && asked.as_ref().is_none_or(|asked| asked.contains(&(&*topic, &index))) {
+            let bytes = partition.log_bytes().cast_signed();
+            sizes.entry(topic).or_default().push(ReplicaSize { index, bytes, ..Default::default() });
         }
-    };
-
-    let source = if kind == TOPIC { SET_FOR_TOPIC } else { SET_FOR_BROKER };
-    let entries =
-        all.into_iter().map(|(name, value)| ConfigEntry { name: name.into(), value, source, ..Default::default() });
-    let configs = entries.filter(|entry| keys.is_empty() || keys.contains(&entry.name)).collect();
-    ResourceConfigs { kind, name, configs, ..Default::default() }
-}
-
-fn configs(cx: &Context, kind: i8, name: &str) -> Result<Vec<(&'static str, String)>, Error> {
-    let max_bytes = cx.log().limits().record_bytes.to_string();
-    match kind {
-        TOPIC => {
-            check_visible(cx, name)?;
-            let corduroy_log::Topic { retention, partitions, replication, .. } =
-                cx.log().find_topic(name).map_err(admin_error)?;
-
-            let limit = |limit: Option<u64>| limit.map_or("-1".into(), |limit| limit.to_string());
-            Ok(vec![
-                ("cleanup.policy", "delete".into()),
-                ("compression.type", "uncompressed".into()),
-                ("max.message.bytes", max_bytes),
-                ("message.timestamp.type", "CreateTime".into()),
-                ("min.insync.replicas", (replication / 2 + 1).to_string()),
-                ("retention.bytes", limit(retention.bytes.map(|bytes| bytes / partitions.len() as u64))),
-                ("retention.ms", limit(retention.age.map(|age| age.as_millis() as u64))),
-            ])
-        }
-        BROKER => Ok(vec![
-            ("auto.create.topics.enable", (cx.auto_create_partitions > 0).to_string()),
-            ("default.replication.factor", cx.log().nodes().len().min(3).to_string()),
-            ("delete.topic.enable", "true".into()),
-            ("log.retention.ms", "-1".into()),
-            ("message.max.bytes", max_bytes),
-            ("num.partitions", cx.auto_create_partitions.max(1).to_string()),
-        ]),
-        _ => Err(Code::INVALID_REQUEST.because("only topics and brokers have settings")),
     }
+
+    // All partitions of a node share its files, so there is one directory. Clients need not know its path.
+    let topics = sizes.into_iter().map(|(name, partitions)| Topic { name, partitions }).collect();
+    let directory = LogDirectory { path: "data".into(), topics, ..Default::default() };
+    DescribeLogDirsResponse { directories: vec![directory], ..Default::default() }
 }

@@ -6,6 +6,7 @@
 use crate::{
     codec::{Field as _, Reader, messages::ConsumerAssignment},
     context::Context,
+    groups::CONSUMER,
 };
 use bytes::Bytes;
 use corduroy_proto::groups::{ClassicAssignment, Group, TopicPartitions};
@@ -23,7 +24,7 @@ pub(crate) fn due(cx: &Context, answer: &Group) -> Vec<TopicPartitions> {
     let is_plain = answer
         .classic
         .as_ref()
-        .is_some_and(|group| group.protocol_type == "consumer" && PLAIN_ASSIGNORS.contains(&&*group.protocol));
+        .is_some_and(|group| group.protocol_type == CONSUMER && PLAIN_ASSIGNORS.contains(&&*group.protocol));
     let Some(assignment) = own_assignment(answer).filter(|_| is_plain) else { return Vec::new() };
 
     let lost = assignment.topics.iter().map(|assigned| without_majority(cx, assigned));

@@ -45,6 +45,9 @@ enum Action {
         offset: u64,
         metadata: String,
     },
+    DeleteCursor {
+        name: &'static str,
+    },
 }
 
 /// The name of the error, or the number of records that were read. `None`: the entrance cannot send such a request.
@@ -60,6 +63,7 @@ struct Case {
 }
 
 const REFUSED: &str = "refused";
+const DELETED: &str = "cursor deleted";
 
 fn case(title: &'static str, action: Action, result: &'static str) -> Case {
     Case { title, request: Request { topic: Topic::Plain, is_stranger: false, action }, result, differences: &[] }
@@ -140,6 +144,10 @@ fn cases() -> Vec<Case> {
         case("commit in a topic that does not exist", commit(OWNER, 0), REFUSED).at("unknown"),
         case("commit without the right to read", commit("eve", 3), REFUSED).by_stranger(),
         case("commit the cursor of another name", commit("eve", 3), REFUSED).except(&[(Embedded, "cursor at 3")]),
+        case("delete a cursor", Action::DeleteCursor { name: OWNER }, DELETED),
+        case("delete a cursor without the right to read", Action::DeleteCursor { name: "eve" }, REFUSED).by_stranger(),
+        case("delete the cursor of another name", Action::DeleteCursor { name: "eve" }, REFUSED)
+            .except(&[(Embedded, DELETED)]),
     ]
 }
 
@@ -189,6 +197,7 @@ fn describe(
         _ if appended > 0 && answer.is_ok() => {
             format!("appended to {}", Vec::from_iter(grown.map(|at| at.to_string())).join(", "))
         }
+        (Ok(_), _) if after.cursors.len() < before.cursors.len() => DELETED.into(),
         _ if after.cursors != before.cursors && answer.is_ok() => {
             format!("cursor at {}", after.cursors.last().unwrap())
         }

@@ -1,6 +1,6 @@
 //! Record batches of Kafka 0.11 and later ("magic 2"). Decoding supports gzip, snappy, lz4 and zstd. Encoding never compresses.
-use super::{Code, Error, Field as _, Malformed, Reader, TRUNCATED, messages::BatchHeader};
-use bytes::{Buf as _, BufMut as _, Bytes};
+use super::{Code, Error, Field as _, Malformed, Reader, messages::BatchHeader, put_unsigned_varint};
+use bytes::{BufMut as _, Bytes};
 use corduroy_proto::{Header, NewRecord, Record};
 use std::io::{self, Read};
 
@@ -83,7 +83,7 @@ pub fn decode(batch: Bytes, limit: usize) -> Result<(Option<Producer>, Vec<NewRe
         return Err(Code::MESSAGE_TOO_LARGE.because(text));
     };
 
-    let mut rest = Reader { bytes, version: 0, elements_left: MAX_ELEMENTS };
+    let mut rest = Reader { elements_left: MAX_ELEMENTS, ..Reader::new(bytes, 0) };
     let mut records = Vec::new();
     for delta in 0..count {
         records.push(rest.record(delta, header.first_time).map_err(invalid_batch)?);
@@ -151,15 +151,8 @@ fn unpack_snappy(packed: Bytes, limit: usize) -> io::Result<Option<Bytes>> {
 impl Reader {
     /// A signed number in zigzag encoding.
     fn varint(&mut self) -> Result<i64, Malformed> {
-        let mut number = 0_u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.bytes.try_get_u8().map_err(|_| TRUNCATED)?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok((number >> 1).cast_signed() ^ -(number & 1).cast_signed());
-            }
-        }
-        Err("a number is too long")
+        let number = self.unsigned_varint()?;
+        Ok((number >> 1).cast_signed() ^ -(number & 1).cast_signed())
     }
 
     fn nullable(&mut self) -> Result<Option<Bytes>, Malformed> {
@@ -205,12 +198,7 @@ impl Reader {
 }
 
 fn put_varint(to: &mut Vec<u8>, number: i64) {
-    let mut rest = ((number << 1) ^ (number >> 63)).cast_unsigned();
-    while rest >= 0x80 {
-        to.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    to.push(rest as u8);
+    put_unsigned_varint(to, ((number << 1) ^ (number >> 63)).cast_unsigned());
 }
 
 fn put_nullable(to: &mut Vec<u8>, bytes: Option<&[u8]>) {

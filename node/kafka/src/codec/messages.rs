@@ -1,13 +1,14 @@
 //! The Kafka requests and responses that the port supports, each field with its protocol versions.
 //!
 //! **Invariant**: offsets, ids and epochs of a response default to -1, so a client cannot mistake an error for a success at offset 0.
-use super::{Code, Field, Malformed, Reader};
+use super::{Code, Field, Malformed, Reader, Writer};
 use bytes::Bytes;
 use std::ops::RangeInclusive;
 
-/// Declares structs. A field is `name [versions]: Type = default`; without versions it is in all of them.
+/// Declares structs. A field is `name [versions]: Type = default`; without versions it is in all of them. A request or a response
+/// has `[flexible 9]` after its name if it is flexible from version 9 on.
 macro_rules! messages {
-    ($($name:ident { $($field:ident $([$versions:expr])?: $type:ty $(= $default:expr)?),* $(,)? })*) => {$(
+    ($($name:ident $([flexible $flexible:literal])? { $($field:ident $([$versions:expr])?: $type:ty $(= $default:expr)?),* $(,)? })*) => {$(
         #[derive(Debug)]
         pub struct $name {
             $(pub $field: $type),*
@@ -19,19 +20,27 @@ macro_rules! messages {
             }
         }
 
-        #[allow(unused_variables, unused_mut, reason = "a message may have no fields")]
+        #[allow(unused_mut, reason = "a message may have no fields")]
         impl Field for $name {
             fn read(from: &mut Reader) -> Result<Self, Malformed> {
+                $(if from.version >= $flexible {
+                    from.begin_flexible()?;
+                })?
                 let mut message = Self::default();
                 $(if true $(&& $versions.contains(&from.version))? {
                     message.$field = from.read()?;
                 })*
+                from.end_struct()?;
                 Ok(message)
             }
-            fn write(&self, to: &mut Vec<u8>, version: i16) {
-                $(if true $(&& $versions.contains(&version))? {
-                    self.$field.write(to, version);
+            fn put(&self, to: &mut Writer<'_>) {
+                $(if to.version >= $flexible {
+                    to.begin_flexible();
+                })?
+                $(if true $(&& $versions.contains(&to.version))? {
+                    self.$field.put(to);
                 })*
+                to.end_struct();
             }
         }
     )*};
@@ -84,24 +93,28 @@ apis! {
     0 Produce [0..=8] ProduceResponse,
     1 Fetch [4..=11] FetchResponse,
     2 ListOffsets [1..=5] ListOffsetsResponse,
-    3 Metadata [0..=8] MetadataResponse,
-    8 OffsetCommit [2..=7] OffsetCommitResponse,
-    9 OffsetFetch [1..=5] OffsetFetchResponse,
+    3 Metadata [0..=10] MetadataResponse,
+    8 OffsetCommit [1..=7] OffsetCommitResponse,
+    9 OffsetFetch [1..=7] OffsetFetchResponse,
     10 FindCoordinator [0..=2] FindCoordinatorResponse,
     11 JoinGroup [0..=5] JoinGroupResponse,
     12 Heartbeat [0..=3] HeartbeatResponse,
     13 LeaveGroup [0..=3] LeaveGroupResponse,
     14 SyncGroup [0..=3] SyncGroupResponse,
     15 DescribeGroups [0..=4] DescribeGroupsResponse,
-    16 ListGroups [0..=2] ListGroupsResponse,
+    16 ListGroups [0..=5] ListGroupsResponse,
     17 SaslHandshake [0..=1] SaslHandshakeResponse,
     18 ApiVersions [0..=3] ApiVersionsResponse,
     19 CreateTopics [0..=4] CreateTopicsResponse,
     20 DeleteTopics [0..=3] DeleteTopicsResponse,
-    22 InitProducerId [0..=1] InitProducerIdResponse,
-    32 DescribeConfigs [1..=3] DescribeConfigsResponse,
+    22 InitProducerId [0..=4] InitProducerIdResponse,
+    32 DescribeConfigs [0..=3] DescribeConfigsResponse,
+    33 AlterConfigs [0..=1] AlterConfigsResponse,
+    35 DescribeLogDirs [0..=1] DescribeLogDirsResponse,
     36 SaslAuthenticate [0..=1] SaslAuthenticateResponse,
     42 DeleteGroups [0..=1] DeleteGroupsResponse,
+    44 IncrementalAlterConfigs [0..=0] AlterConfigsResponse,
+    47 OffsetDelete [0..=0] OffsetDeleteResponse,
 }
 
 /// A topic with one element for each of its partitions. Most messages have a list of topics.
@@ -113,11 +126,14 @@ pub struct Topic<P> {
 
 impl<P: Field> Field for Topic<P> {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
-        Ok(Topic { name: from.read()?, partitions: from.read()? })
+        let topic = Topic { name: from.read()?, partitions: from.read()? };
+        from.end_struct()?;
+        Ok(topic)
     }
-    fn write(&self, to: &mut Vec<u8>, version: i16) {
-        self.name.write(to, version);
-        self.partitions.write(to, version);
+    fn put(&self, to: &mut Writer<'_>) {
+        self.name.put(to);
+        self.partitions.put(to);
+        to.end_struct();
     }
 }
 
@@ -129,27 +145,24 @@ impl Field for ApiVersionsResponse {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
         (Code::read(from)? == Code::NONE).then_some(ApiVersionsResponse).ok_or("the version is not supported")
     }
-    fn write(&self, to: &mut Vec<u8>, version: i16) {
-        let (error, version) =
-            if (0..=3).contains(&version) { (Code::NONE, version) } else { (Code::UNSUPPORTED_VERSION, 0) };
-        // A flexible version has shorter lengths, and a number of tagged fields after each struct.
-        let no_tags = (version == 3).then_some(0);
+    fn put(&self, to: &mut Writer<'_>) {
+        let is_supported = (0..=3).contains(&to.version);
+        let error = if is_supported { Code::NONE } else { Code::UNSUPPORTED_VERSION };
+        // The header of this response is never flexible.
+        to.is_flexible = to.version == 3;
 
-        error.write(to, version);
-        match no_tags {
-            Some(_) => to.push(APIS.len() as u8 + 1),
-            None => (APIS.len() as u32).write(to, version),
-        }
+        error.put(to);
+        to.length(APIS.len() as i32);
         for (key, versions) in APIS {
-            [key, versions.start(), versions.end()].iter().for_each(|number| number.write(to, version));
-            to.extend(no_tags);
+            [key, versions.start(), versions.end()].iter().for_each(|number| number.put(to));
+            to.end_struct();
         }
 
-        if version > 0 {
+        if is_supported && to.version > 0 {
             // The throttle time.
-            0_i32.write(to, version);
+            0_i32.put(to);
         }
-        to.extend(no_tags);
+        to.end_struct();
     }
 }
 
@@ -162,8 +175,15 @@ messages! {
     SaslAuthenticate { message: Bytes }
     SaslAuthenticateResponse { error: Code, text: Option<String>, message: Bytes, session_lifetime_ms [1..]: i64 }
 
-    Metadata { topics: Option<Vec<String>>, allows_creation [4..]: bool = true, cluster_operations [8..]: bool, topic_operations [8..]: bool }
-    MetadataResponse {
+    Metadata [flexible 9] {
+        topics: Option<Vec<TopicName>>,
+        allows_creation [4..]: bool = true,
+        cluster_operations [8..]: bool,
+        topic_operations [8..]: bool,
+    }
+    // An id of 0 means that the topic has none.
+    TopicName { id [10..]: u128, name: String }
+    MetadataResponse [flexible 9] {
         throttle_ms [3..]: i32,
         brokers: Vec<Broker>,
         cluster_id [2..]: String,
@@ -172,7 +192,14 @@ messages! {
         operations [8..]: i32 = i32::MIN,
     }
     Broker { id: i32 = -1, host: String, port: i32 = -1, rack [1..]: Option<String> }
-    TopicMetadata { error: Code, name: String, is_internal [1..]: bool, partitions: Vec<PartitionMetadata>, operations [8..]: i32 = i32::MIN }
+    TopicMetadata {
+        error: Code,
+        name: String,
+        id [10..]: u128,
+        is_internal [1..]: bool,
+        partitions: Vec<PartitionMetadata>,
+        operations [8..]: i32 = i32::MIN,
+    }
     PartitionMetadata {
         error: Code,
         index: u32,
@@ -192,23 +219,35 @@ messages! {
     DeleteTopics { names: Vec<String>, timeout_ms: i32 }
     DeleteTopicsResponse { throttle_ms [1..]: i32, topics: Vec<DeletionResult> }
     DeletionResult { name: String, error: Code }
-    DescribeConfigs { resources: Vec<Resource>, with_synonyms: bool, with_documentation [3..]: bool }
+    DescribeConfigs { resources: Vec<Resource>, with_synonyms [1..]: bool, with_documentation [3..]: bool }
     Resource { kind: i8, name: String, keys: Vec<String> }
     DescribeConfigsResponse { throttle_ms: i32, resources: Vec<ResourceConfigs> }
     ResourceConfigs { error: Code, text: Option<String>, kind: i8, name: String, configs: Vec<ConfigEntry> }
     ConfigEntry {
         name: String,
         value: String,
-        is_read_only: bool = true,
-        source: i8,
+        is_read_only: bool,
+        is_default [0..=0]: bool,
+        source [1..]: i8,
         is_sensitive: bool,
-        synonym_count: i32,
+        synonym_count [1..]: i32,
         value_type [3..]: i8,
         documentation [3..]: Option<String>,
     }
+    AlterConfigs { resources: Vec<NewConfigs>, only_validates: bool }
+    NewConfigs { kind: i8, name: String, configs: Vec<Config> }
+    IncrementalAlterConfigs { resources: Vec<ConfigChanges>, only_validates: bool }
+    ConfigChanges { kind: i8, name: String, changes: Vec<ConfigChange> }
+    ConfigChange { name: String, operation: i8, value: Option<String> }
+    AlterConfigsResponse { throttle_ms: i32, resources: Vec<AlterationResult> }
+    AlterationResult { error: Code, text: Option<String>, kind: i8, name: String }
+    DescribeLogDirs { topics: Option<Vec<Topic<u32>>> }
+    DescribeLogDirsResponse { throttle_ms: i32, directories: Vec<LogDirectory> }
+    LogDirectory { error: Code, path: String, topics: Vec<Topic<ReplicaSize>> }
+    ReplicaSize { index: u32, bytes: i64, lag: i64, is_future: bool }
 
-    InitProducerId { transactional_id: Option<String>, timeout_ms: i32 }
-    InitProducerIdResponse { throttle_ms: i32, error: Code, id: i64 = -1, epoch: i16 = -1 }
+    InitProducerId [flexible 2] { transactional_id: Option<String>, timeout_ms: i32, id [3..]: i64 = -1, epoch [3..]: i16 = -1 }
+    InitProducerIdResponse [flexible 2] { throttle_ms: i32, error: Code, id: i64 = -1, epoch: i16 = -1 }
     Produce { transactional_id [3..]: Option<String>, acks: i16 = -1, timeout_ms: i32, topics: Vec<Topic<ProducePartition>> }
     ProducePartition { index: u32, records: Bytes }
     ProduceResponse { topics: Vec<Topic<ProduceResult>>, throttle_ms [1..]: i32 }
@@ -281,9 +320,9 @@ messages! {
     MemberId { member: String, instance: Option<String> }
     LeaveGroupResponse { throttle_ms [1..]: i32, error: Code, members [3..]: Vec<LeaveResult> }
     LeaveResult { id: MemberId, error: Code }
-    ListGroups {}
-    ListGroupsResponse { throttle_ms [1..]: i32, error: Code, groups: Vec<GroupListing> }
-    GroupListing { name: String, protocol_type: String }
+    ListGroups [flexible 3] { states [4..]: Vec<String>, types [5..]: Vec<String> }
+    ListGroupsResponse [flexible 3] { throttle_ms [1..]: i32, error: Code, groups: Vec<GroupListing> }
+    GroupListing { name: String, protocol_type: String, state [4..]: String, kind [5..]: String }
     DescribeGroups { names: Vec<String>, with_operations [3..]: bool }
     DescribeGroupsResponse { throttle_ms [1..]: i32, groups: Vec<GroupDescription> }
     GroupDescription {
@@ -310,12 +349,14 @@ messages! {
         retention_ms [2..=4]: i64 = -1,
         topics: Vec<Topic<CommitPartition>>,
     }
-    CommitPartition { index: u32, offset: i64, leader_epoch [6..]: i32 = -1, metadata: String }
+    CommitPartition { index: u32, offset: i64, leader_epoch [6..]: i32 = -1, time [1..=1]: i64 = -1, metadata: String }
     OffsetCommitResponse { throttle_ms [3..]: i32, topics: Vec<Topic<CommitResult>> }
     CommitResult { index: u32, error: Code }
-    OffsetFetch { group: String, topics: Option<Vec<Topic<u32>>> }
-    OffsetFetchResponse { throttle_ms [3..]: i32, topics: Vec<Topic<CommittedOffset>>, error [2..]: Code }
+    OffsetFetch [flexible 6] { group: String, topics: Option<Vec<Topic<u32>>>, requires_stable [7..]: bool }
+    OffsetFetchResponse [flexible 6] { throttle_ms [3..]: i32, topics: Vec<Topic<CommittedOffset>>, error [2..]: Code }
     CommittedOffset { index: u32, offset: i64 = -1, leader_epoch [5..]: i32 = -1, metadata: String, error: Code }
+    OffsetDelete { group: String, topics: Vec<Topic<u32>> }
+    OffsetDeleteResponse { error: Code, throttle_ms: i32, topics: Vec<Topic<CommitResult>> }
 
     BatchHeader {
         offset: i64,

@@ -3,7 +3,8 @@
 //! - [`messages`]: requests and responses, each field with its versions.
 //! - [`batch`]: record batches, and their compression.
 //!
-//! Except for ApiVersions 3, no supported version is "flexible" (Kafka's encoding with compact lengths and tagged fields).
+//! The later versions of some messages are *flexible*: lengths are variable-length numbers, and each struct ends with optional *tagged
+//! fields*. The port skips those, and writes none.
 //!
 //! **Invariant**: memory is allocated only for bytes that have arrived, never for what a length field announces. All arrays of a message
 //! together have at most [`MAX_ELEMENTS`] elements.
@@ -25,6 +26,7 @@ pub const MAX_ELEMENTS: usize = 20_000;
 pub type Malformed = &'static str;
 
 const TRUNCATED: Malformed = "it ends too early";
+const TOO_LONG: Malformed = "a number is too long";
 
 /// An error code.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,6 +77,7 @@ impl Code {
     pub const MEMBER_ID_REQUIRED: Code = Code(79);
     pub const GROUP_MAX_SIZE_REACHED: Code = Code(81);
     pub const FENCED_INSTANCE_ID: Code = Code(82);
+    pub const GROUP_SUBSCRIBED_TO_TOPIC: Code = Code(86);
     pub const INVALID_RECORD: Code = Code(87);
 
     pub fn because(self, text: impl ToString) -> Error {
@@ -94,12 +97,13 @@ pub struct Error {
 pub struct Reader {
     bytes: Bytes,
     pub version: i16,
+    is_flexible: bool,
     elements_left: usize,
 }
 
 impl Reader {
     pub fn new(bytes: Bytes, version: i16) -> Self {
-        Reader { bytes, version, elements_left: MAX_ELEMENTS }
+        Reader { bytes, version, is_flexible: false, elements_left: MAX_ELEMENTS }
     }
 
     pub fn read<T: Field>(&mut self) -> Result<T, Malformed> {
@@ -123,12 +127,100 @@ impl Reader {
             length => Ok(length.ok().map(|length| self.bytes.split_to(length))),
         }
     }
+
+    fn unsigned_varint(&mut self) -> Result<u64, Malformed> {
+        let mut number = 0_u64;
+        for shift in (0..64).step_by(7) {
+            let byte = self.bytes.try_get_u8().map_err(|_| TRUNCATED)?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok(number);
+            }
+        }
+        Err(TOO_LONG)
+    }
+
+    /// A length, a count or a tag of a flexible version.
+    fn flexible_number(&mut self) -> Result<i64, Malformed> {
+        u32::try_from(self.unsigned_varint()?).map(i64::from).map_err(|_| TOO_LONG)
+    }
+
+    /// The length of a text or an array, negative for null. It has the type `T` unless the version is flexible.
+    fn length<T: Field + Into<i64>>(&mut self) -> Result<i64, Malformed> {
+        if self.is_flexible { Ok(self.flexible_number()? - 1) } else { T::read(self).map(Into::into) }
+    }
+
+    fn count_elements(&mut self, count: usize) -> Result<(), Malformed> {
+        self.elements_left =
+            self.elements_left.checked_sub(count).ok_or("it has more than 20000 topics and partitions")?;
+        Ok(())
+    }
+
+    /// Skips the tagged fields at the end of a struct.
+    fn end_struct(&mut self) -> Result<(), Malformed> {
+        let count = if self.is_flexible { self.flexible_number()? } else { 0 };
+        self.count_elements(count as usize)?;
+        for _ in 0..count {
+            let _tag = self.flexible_number()?;
+            let length = self.flexible_number()?;
+            self.take(length)?;
+        }
+        Ok(())
+    }
+
+    /// Begins a flexible message. Its header, which was read without knowing that, has tagged fields too.
+    fn begin_flexible(&mut self) -> Result<(), Malformed> {
+        self.is_flexible = true;
+        self.end_struct()
+    }
+}
+
+/// Encodes the fields of a message in order.
+#[derive(Debug)]
+pub struct Writer<'a> {
+    bytes: &'a mut Vec<u8>,
+    version: i16,
+    is_flexible: bool,
+}
+
+impl Writer<'_> {
+    /// See [`Reader::length`].
+    fn length<T: Field + Into<i64>>(&mut self, length: T) {
+        if self.is_flexible {
+            put_unsigned_varint(self.bytes, (length.into() + 1).cast_unsigned())
+        } else {
+            length.put(self)
+        }
+    }
+
+    fn end_struct(&mut self) {
+        self.bytes.extend(self.is_flexible.then_some(0));
+    }
+
+    /// See [`Reader::begin_flexible`].
+    fn begin_flexible(&mut self) {
+        self.is_flexible = true;
+        self.end_struct();
+    }
+}
+
+fn put_unsigned_varint(to: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        to.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    to.push(number as u8);
 }
 
 /// A part of a message.
 pub trait Field: Sized {
     fn read(from: &mut Reader) -> Result<Self, Malformed>;
-    fn write(&self, to: &mut Vec<u8>, version: i16);
+    fn put(&self, to: &mut Writer<'_>);
+
+    /// Encodes a whole message.
+    fn write(&self, to: &mut Vec<u8>, version: i16) {
+        self.put(&mut Writer { bytes: to, version, is_flexible: false });
+    }
 }
 
 /// Encodes a message after its length and its header. The header of a response is its correlation id.
@@ -148,21 +240,21 @@ macro_rules! integers {
             fn read(from: &mut Reader) -> Result<Self, Malformed> {
                 from.bytes.$get().map_err(|_| TRUNCATED)
             }
-            fn write(&self, to: &mut Vec<u8>, _: i16) {
-                to.put_slice(&self.to_be_bytes());
+            fn put(&self, to: &mut Writer<'_>) {
+                to.bytes.put_slice(&self.to_be_bytes());
             }
         }
     )*};
 }
 
-integers!(i8: try_get_i8, i16: try_get_i16, i32: try_get_i32, u32: try_get_u32, i64: try_get_i64);
+integers!(i8: try_get_i8, i16: try_get_i16, i32: try_get_i32, u32: try_get_u32, i64: try_get_i64, u128: try_get_u128);
 
 impl Field for bool {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
         Ok(i8::read(from)? != 0)
     }
-    fn write(&self, to: &mut Vec<u8>, _: i16) {
-        to.push((*self).into());
+    fn put(&self, to: &mut Writer<'_>) {
+        to.bytes.push((*self).into());
     }
 }
 
@@ -170,22 +262,23 @@ impl Field for Code {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
         from.read().map(Code)
     }
-    fn write(&self, to: &mut Vec<u8>, _: i16) {
-        to.put_i16(self.0);
+    fn put(&self, to: &mut Writer<'_>) {
+        self.0.put(to);
     }
 }
 
 impl Field for Option<String> {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
-        let length = i16::read(from)?;
-        from.take(length.into())?
-            .map(|bytes| String::from_utf8(bytes.to_vec()).map_err(|_| "a text is not UTF-8"))
-            .transpose()
+        let length = from.length::<i16>()?;
+        if length > i16::MAX.into() {
+            return Err("a text has more than 32767 bytes");
+        }
+        from.take(length)?.map(|bytes| String::from_utf8(bytes.to_vec()).map_err(|_| "a text is not UTF-8")).transpose()
     }
-    fn write(&self, to: &mut Vec<u8>, version: i16) {
+    fn put(&self, to: &mut Writer<'_>) {
         match self {
-            Some(text) => text.write(to, version),
-            None => to.put_i16(-1),
+            Some(text) => text.put(to),
+            None => to.length(-1_i16),
         }
     }
 }
@@ -195,22 +288,22 @@ impl Field for String {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
         from.read().map(Option::<String>::unwrap_or_default)
     }
-    fn write(&self, to: &mut Vec<u8>, _: i16) {
+    fn put(&self, to: &mut Writer<'_>) {
         // Truncate: an error message may quote a client's string that already has the maximum length.
         let length = self.floor_char_boundary(i16::MAX as usize);
-        to.put_i16(length as i16);
-        to.put_slice(&self.as_bytes()[..length]);
+        to.length(length as i16);
+        to.bytes.put_slice(&self.as_bytes()[..length]);
     }
 }
 
 impl Field for Bytes {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
-        let length = i32::read(from)?;
-        Ok(from.take(length.into())?.unwrap_or_default())
+        let length = from.length::<i32>()?;
+        Ok(from.take(length)?.unwrap_or_default())
     }
-    fn write(&self, to: &mut Vec<u8>, _: i16) {
-        to.put_u32(self.len() as u32);
-        to.put_slice(self);
+    fn put(&self, to: &mut Writer<'_>) {
+        to.length(self.len() as i32);
+        to.bytes.put_slice(self);
     }
 }
 
@@ -218,17 +311,16 @@ impl<T: Field> Field for Vec<T> {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
         from.read().map(Option::<Vec<T>>::unwrap_or_default)
     }
-    fn write(&self, to: &mut Vec<u8>, version: i16) {
-        to.put_u32(self.len() as u32);
-        self.iter().for_each(|element| element.write(to, version));
+    fn put(&self, to: &mut Writer<'_>) {
+        to.length(self.len() as i32);
+        self.iter().for_each(|element| element.put(to));
     }
 }
 
 impl<T: Field> Field for Option<Vec<T>> {
     fn read(from: &mut Reader) -> Result<Self, Malformed> {
-        let Ok(count) = usize::try_from(i32::read(from)?) else { return Ok(None) };
-        from.elements_left =
-            from.elements_left.checked_sub(count).ok_or("it has more than 20000 topics and partitions")?;
+        let Ok(count) = usize::try_from(from.length::<i32>()?) else { return Ok(None) };
+        from.count_elements(count)?;
 
         let mut elements = Vec::new();
         for _ in 0..count {
@@ -236,10 +328,10 @@ impl<T: Field> Field for Option<Vec<T>> {
         }
         Ok(Some(elements))
     }
-    fn write(&self, to: &mut Vec<u8>, version: i16) {
+    fn put(&self, to: &mut Writer<'_>) {
         match self {
-            Some(elements) => elements.write(to, version),
-            None => to.put_i32(-1),
+            Some(elements) => elements.put(to),
+            None => to.length(-1_i32),
         }
     }
 }

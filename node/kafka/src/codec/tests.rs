@@ -118,3 +118,94 @@ fn records_with_distant_times_or_other_clocks_share_no_batch() {
         assert!(count == 1 || limited.len() <= max_bytes);
     }
 }
+
+fn unhex(text: &str) -> Bytes {
+    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+}
+
+/// Checks that a request and its response are these bytes, without their lengths, and are read back.
+fn assert_bytes<A: Api>(version: i16, request: &A, response: &A::Response, expected: [&str; 2]) {
+    let [request_bytes, response_bytes] = expected.map(unhex);
+    let header = RequestHeader { key: A::KEY, version, correlation_id: 7, client_id: "c".into() };
+    assert_eq!(frame(&header, request, version)[4..], request_bytes[..]);
+    assert_eq!(frame(&7, response, version)[4..], response_bytes[..]);
+
+    let mut reader = Reader::new(request_bytes.clone(), version);
+    reader.read::<RequestHeader>().unwrap();
+    assert_eq!(frame(&header, &reader.read::<A>().unwrap(), version)[4..], request_bytes[..]);
+}
+
+/// The bytes are from the encoder of kafka-python, which is generated from Kafka's definitions.
+#[test]
+fn flexible_versions_have_the_bytes_of_kafka() {
+    let partitions = vec![PartitionMetadata { leader: 1, replicas: vec![1], in_sync: vec![1], ..Default::default() }];
+    let metadata = MetadataResponse {
+        brokers: vec![Broker { id: 1, host: "h".into(), port: 9, rack: None }],
+        cluster_id: "c".into(),
+        controller: 1,
+        topics: vec![TopicMetadata { name: "T".into(), partitions, ..Default::default() }],
+        ..Default::default()
+    };
+    assert_bytes(
+        10,
+        &Metadata { topics: Some(vec![TopicName { id: 0, name: "T".into() }]), ..Default::default() },
+        &metadata,
+        [
+            "0003000a0000000700016300020000000000000000000000000000000002540001000000",
+            "00000007000000000002000000010268000000090000026300000001020000025400000000000000000000000000000000000200\
+             000000000000000001ffffffff02000000010200000001010080000000008000000000",
+        ],
+    );
+
+    let asked = vec![Topic { name: "T".into(), partitions: vec![3] }];
+    let partitions = vec![CommittedOffset { index: 3, offset: 5, ..Default::default() }];
+    assert_bytes(
+        7,
+        &OffsetFetch { group: "g".into(), topics: Some(asked), requires_stable: true },
+        &OffsetFetchResponse { topics: vec![Topic { name: "T".into(), partitions }], ..Default::default() },
+        [
+            "00090007000000070001630002670202540200000003000100",
+            "00000007000000000002025402000000030000000000000005ffffffff0100000000000000",
+        ],
+    );
+
+    let group = GroupListing {
+        name: "g".into(),
+        protocol_type: "consumer".into(),
+        state: "Empty".into(),
+        kind: "classic".into(),
+    };
+    assert_bytes(
+        5,
+        &ListGroups { states: vec!["Empty".into()], types: Vec::new() },
+        &ListGroupsResponse { groups: vec![group], ..Default::default() },
+        [
+            "0010000500000007000163000206456d7074790100",
+            "000000070000000000000002026709636f6e73756d657206456d70747908636c61737369630000",
+        ],
+    );
+
+    assert_bytes(
+        4,
+        &InitProducerId { timeout_ms: 1, ..Default::default() },
+        &InitProducerIdResponse { id: 2, epoch: 0, ..Default::default() },
+        ["0016000400000007000163000000000001ffffffffffffffffffff00", "00000007000000000000000000000000000002000000"],
+    );
+}
+
+#[test]
+fn tagged_fields_are_skipped_and_flexible_lengths_are_limited() {
+    let read = |body: &str| Reader::new(unhex(body), 4).read::<ListGroups>().map(|request| request.states);
+    // The header has the field 5 with two bytes, and the request the empty field 9.
+    assert_eq!(read("010502abcd020261010900"), Ok(vec!["a".into()]));
+
+    for (body, why) in [
+        ("ffffffff0f", "more than 20000"),
+        ("00ffffffff0f", "more than 20000"),
+        ("00ffffffffffffffffff01", "too long"),
+        ("0002ffff03", "more than 32767"),
+        ("0105ffff03", "too early"),
+    ] {
+        assert!(read(body).unwrap_err().contains(why), "{body}");
+    }
+}

@@ -16,9 +16,10 @@ use crate::{
     telemetry::catalog::{KAFKA_REQUEST_SECONDS, REFUSED_SIGN_INS},
 };
 use corduroy_log::{
-    Cursor, Log, LogError, NewTopic, Offset, Topic,
+    CLUSTER_TOPIC, Consistency, Cursor, Log, LogError, NewTopic, Offset, Retention, Topic,
     world::real::{ClientConnection, ClientListener, ClientStream},
 };
+use corduroy_proto::v1::KafkaSettings;
 use corduroy_tls::Protocol;
 use futures::future::BoxFuture;
 use std::{
@@ -257,9 +258,19 @@ impl Session {
         action: String,
         change: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
+        self.record_change(action, false, change).await
+    }
+
+    /// `is_urgent`: the change may be needed to free a full disk, so it is also made while the queue of the audit log is full.
+    async fn record_change<T, E: Display + From<LogError>>(
+        &self,
+        action: String,
+        is_urgent: bool,
+        change: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
         let audit = self.connection.audit(self.principal.name(), action);
         if self.principal.may(Right::Cursor("*")) {
-            audit.begin_change(false).await?;
+            audit.begin_change(is_urgent).await?;
         }
 
         let result = Box::pin(change).await;
@@ -281,12 +292,44 @@ impl Session {
     }
 
     /// Creates a topic, and waits for its leaders. Checks no rights.
-    pub fn create_topic(&self, new: NewTopic) -> BoxFuture<'_, Result<(), LogError>> {
+    pub fn create_topic(&self, new: NewTopic, kafka: KafkaSettings) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async move {
-            let topic = self.audited(format!("create topic {}", new.name), self.log().create_topic(new)).await?;
+            let topic =
+                self.audited(format!("create topic {}", new.name), self.log().create_kafka_topic(new, kafka)).await?;
             entrance::await_leaders(self.log(), &topic).await;
             Ok(())
         })
+    }
+
+    /// Waits until this node knows all earlier changes of topics.
+    pub fn refresh_topics(&self) -> BoxFuture<'_, Result<(), LogError>> {
+        Box::pin(async { self.log().offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await.map(drop) })
+    }
+
+    /// Changes the settings of a topic. `summary` has them for the audit log. Checks no rights.
+    pub fn alter_topic<'a>(
+        &'a self,
+        name: &'a str,
+        retention: Retention,
+        kafka: KafkaSettings,
+        summary: &str,
+    ) -> BoxFuture<'a, Result<(), LogError>> {
+        let alter = async move {
+            self.entrance().check_recent()?;
+            self.log().alter_kafka_topic(name, retention, kafka).await.map(drop)
+        };
+        Box::pin(self.record_change(format!("alter topic {name}: {summary}"), true, alter))
+    }
+
+    /// Deletes an offset, if the client may do so.
+    pub fn delete_cursor<'a>(
+        &'a self,
+        topic: &'a str,
+        partition: u32,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<(), RequestError>> {
+        let delete = Box::pin(self.log().delete_cursor(topic, partition, name));
+        Box::pin(self.entrance().change_cursor(CursorPath { topic, partition, name }, CursorChange::Delete, delete))
     }
 
     /// Commits an offset, if the client may do so.

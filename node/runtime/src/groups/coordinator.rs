@@ -264,11 +264,16 @@ fn counted_bytes(group: &Group) -> usize {
     group.encoded_len().next_multiple_of(UNIT_BYTES)
 }
 
-pub(crate) fn summary(group: &Group) -> GroupSummary {
+/// What a list of groups says about this one.
+pub fn summary(group: &Group) -> GroupSummary {
     GroupSummary {
         name: group.name.clone(),
         protocol_type: group.classic.as_ref().map(|classic| classic.protocol_type.clone()),
         members: group.members.len() as u32,
+        awaits_assignment: group
+            .classic
+            .as_ref()
+            .is_some_and(|classic| !classic.is_rebalancing && !classic.is_assigned),
         is_rebalancing: match &group.classic {
             Some(classic) => classic.is_rebalancing || !classic.is_assigned,
             None => group.partitions.iter().any(|partition| partition.handover.is_some()),

@@ -29,7 +29,8 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::{coordinator::summary, offsets::ResetTo};
+pub use self::coordinator::summary;
+pub(crate) use self::offsets::ResetTo;
 
 use self::call_ids::{OpenCall, SentCalls};
 use corduroy_log::{

@@ -135,6 +135,7 @@ impl TestNode {
                 Action::Commit { name, offset, metadata } => {
                     log.commit_cursor(topic, FILLED, name, offset, 0, &metadata).await.map(|_| 0)
                 }
+                Action::DeleteCursor { name } => log.delete_cursor(topic, FILLED, name).await.map(|()| 0),
             }
         };
         answer.await.map_err(|error| format!("`{}`", format!("{error:?}").split(['(', ' ']).next().unwrap()))
@@ -176,6 +177,10 @@ impl TestNode {
                 };
                 client.commit_cursor(request).await.map(|_| 0)
             }
+            Action::DeleteCursor { name } => {
+                let request = v1::CursorRequest { topic, partition: FILLED, name: name.into(), ..Default::default() };
+                client.delete_cursor(request).await.map(|_| 0)
+            }
         };
         answer.map_err(|status| format!("`{}`", status.get_details_error_info().unwrap().reason))
     }
@@ -194,13 +199,14 @@ impl TestNode {
                 format!("partitions/{FILLED}/cursors/{name}"),
                 Some(json!({ "offset": offset, "metadata": metadata })),
             ),
+            Action::DeleteCursor { name } => ("DELETE", format!("partitions/{FILLED}/cursors/{name}"), None),
         };
 
         let path = format!("/_corduroy/topics/{topic}/{path}");
         let headers = [("authorization", &*format!("Bearer {}", sender.token.as_str()))];
         let response = HttpClient::at(self.ports.http).ask(0, method, &path, &headers, body.as_ref()).await.unwrap();
         match response.status {
-            200 => Ok(response.body["records"].as_array().map_or(0, Vec::len)),
+            200 | 204 => Ok(response.body["records"].as_array().map_or(0, Vec::len)),
             status => Err(format!("{status} `{}`", response.problem())),
         }
     }
@@ -218,6 +224,11 @@ impl TestNode {
             }
             Action::Read { offset } => client.fetch(topic, offset).await,
             Action::Commit { name, offset, metadata } => (client.commit(topic, name, offset, metadata).await, 0),
+            Action::DeleteCursor { name } => {
+                let response =
+                    client.ask(kafka::OffsetDelete { group: name.into(), topics: only(topic, FILLED) }).await;
+                (response.topics.first().map_or(response.error, |topic| topic.partitions[0].error), 0)
+            }
         };
         Some(if code == Code::NONE { Ok(read) } else { Err(format!("`{}`", name_of(code))) })
     }
@@ -237,6 +248,7 @@ impl TestNode {
             Action::Commit { name, offset, metadata } if metadata.is_empty() => {
                 command.args(["cursors", "set", &filled, name, &offset.to_string()])
             }
+            Action::DeleteCursor { name } => command.args(["cursors", "delete", &filled, name, "--yes"]),
             _ => return None,
         };
 

@@ -69,7 +69,7 @@ pub(crate) struct GroupSummary {
 }
 
 impl From<pb::GroupSummary> for GroupSummary {
-    fn from(pb::GroupSummary { name, protocol_type, members, is_rebalancing, topics }: pb::GroupSummary) -> Self {
+    fn from(pb::GroupSummary { name, protocol_type, members, is_rebalancing, topics, .. }: pb::GroupSummary) -> Self {
         let state = match (members, is_rebalancing) {
             (0, _) => "empty",
             (_, true) => "rebalancing",
