@@ -1,8 +1,9 @@
-"""Tests of the Kafka port with confluent-kafka, kafka-python, aiokafka and kcat: clients.py CORDUROY plain|secure|faults"""
+"""Tests of the Kafka port with confluent-kafka, kafka-python, aiokafka, kcat and KafkaJS: clients.py CORDUROY plain|secure|faults|outage"""
 import asyncio
 import collections
 import itertools
 import json
+import os
 import signal
 import ssl
 import subprocess
@@ -15,11 +16,12 @@ from concurrent.futures import ThreadPoolExecutor
 import aiokafka
 import confluent_kafka as confluent
 import kafka
-from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
 
 from cluster import NODES, Mesh, background, until, up
 
 PROGRAM = sys.argv[1]
+KAFKAJS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "kafkajs.js")
 # Key, value, timestamp and headers.
 RECORDS = [
     (b"key-%03d" % n, None if n % 10 == 0 else b"value %d " % n * 20, 1_000_000_000_000 - n, [("a", b"1"), ("a", b"2")])
@@ -107,6 +109,10 @@ def round_trips(settings):
         list(results)
 
 
+def with_kafkajs(settings):
+    run("node", KAFKAJS, input=json.dumps(settings))
+
+
 def refusal(action):
     try:
         action()
@@ -115,12 +121,123 @@ def refusal(action):
     raise AssertionError("it was not refused")
 
 
-def delivery_error(settings, topic):
+def delivery_error(settings, topic, value=b"x"):
     errors = []
     producer = confluent.Producer(settings)
-    producer.produce(topic, b"x", on_delivery=lambda error, _: errors.append(error and error.name()))
+    producer.produce(topic, value, on_delivery=lambda error, _: errors.append(error and error.name()))
     producer.flush()
     return errors[0]
+
+
+def only(futures):
+    [future] = futures.values()
+    return future.result()
+
+
+def create_topic(admin, name, config, partitions=1):
+    only(admin.create_topics([NewTopic(name, partitions, config=config)]))
+
+
+def topic_settings(settings):
+    """The settings that are reported are accepted, can be changed, and hold."""
+    admin = AdminClient(settings)
+
+    def described(name):
+        return {key: entry.value for key, entry in only(admin.describe_configs([ConfigResource("topic", name)])).items()}
+
+    def alter(name, key, value, **options):
+        operation = AlterConfigOpType.DELETE if value is None else AlterConfigOpType.SET
+        change = ConfigEntry(key, value, incremental_operation=operation)
+        only(admin.incremental_alter_configs([ConfigResource("topic", name, incremental_configs=[change])], **options))
+
+    def retention():
+        return [described("short")[f"retention.{unit}"] for unit in ("ms", "bytes")]
+
+    create_topic(admin, "short", {"retention.ms": "60000", "retention.bytes": "1000"}, partitions=2)
+    create_topic(admin, "copy", described("short"))
+    assert described("copy") == described("short") and retention() == ["60000", "1000"]
+    alter("short", "retention.ms", "1000", validate_only=True)
+    alter("short", "retention.bytes", None)
+    assert retention() == ["60000", "-1"]
+    assert [topic["retainSeconds"] for topic in json.loads(corduroy("topics list --format json")) if topic["name"] == "short"] == [60]
+    only(admin.delete_topics(["short"]))
+
+    assert "no compaction" in refusal(lambda: create_topic(admin, "table", {"cleanup.policy": "compact"}))
+    assert "5 replicas" in refusal(lambda: create_topic(admin, "safe", {"min.insync.replicas": "3"}))
+    assert "raise limits.record" in refusal(lambda: alter("copy", "max.message.bytes", "2000000"))
+
+    # The limit is for a batch as it is sent, but a record must also fit when it is unpacked.
+    create_topic(admin, "small", {"max.message.bytes": "5000"})
+    packed = {**settings, "compression.type": "gzip", "message.max.bytes": 4_000_000}
+    sent = [(settings, 4000), (settings, 6000), (packed, 6000), (packed, 2_000_000)]
+    assert [delivery_error(own, "small", b"x" * size) for own, size in sent] == [None, "MSG_SIZE_TOO_LARGE"] * 2
+
+
+def timestamps(settings):
+    """Consumers see and search the same times."""
+    admin = AdminClient(settings)
+    consumer = confluent.Consumer({**settings, "group.id": "times"})
+
+    def round_trip(topic, times):
+        acknowledged = []
+        producer = confluent.Producer({**settings, "enable.idempotence": True})
+        for timestamp in times:
+            producer.produce(topic, b"x", timestamp=timestamp, on_delivery=lambda _, record: acknowledged.append(record.timestamp()))
+        producer.flush()
+        consumer.assign([confluent.TopicPartition(topic, 0, 0)])
+        assert [consumer.poll().timestamp() for _ in times] == acknowledged
+        return acknowledged
+
+    def search(topic, timestamp):
+        found = only(admin.list_offsets({confluent.TopicPartition(topic, 0): OffsetSpec.for_timestamp(timestamp)}))
+        return found.offset, found.timestamp
+
+    # The last but one is in microseconds.
+    times = [1000, 3000, 2000, 1_800_000_000_000_000, 4000]
+    create_topic(admin, "created", {})
+    assert round_trip("created", times) == [(confluent.TIMESTAMP_CREATE_TIME, timestamp) for timestamp in times]
+    found = [search("created", timestamp) for timestamp in (1000, 1001, 3001, times[3] + 1)]
+    assert found == [(0, 1000), (1, 3000), (3, times[3]), (-1, -1)], found
+
+    create_topic(admin, "appended", {"message.timestamp.type": "LogAppendTime"})
+    [(kind, timestamp)] = round_trip("appended", [1000])
+    assert kind == confluent.TIMESTAMP_LOG_APPEND_TIME and timestamp > 1000
+    assert [search("appended", timestamp + later) for later in (0, 1)] == [(0, timestamp), (-1, -1)]
+    consumer.close()
+
+
+def group_tools(settings):
+    """Tools see a Rust worker as a consumer, and delete only offsets that no member needs."""
+    admin = AdminClient(settings)
+    python_admin = kafka.KafkaAdminClient(**python_settings(settings))
+    create_topic(admin, "jobs", {}, partitions=2)
+    create_topic(admin, "former", {})
+    corduroy("groups reset workers --topic former --to start")
+
+    def listed(state):
+        return {group.group_id for group in admin.list_consumer_groups(states={state}).result().valid}
+
+    def assigned():
+        members = only(admin.describe_consumer_groups(["workers"])).members
+        return sorted((owned.topic, owned.partition) for member in members for owned in member.assignment.topic_partitions)
+
+    with subprocess.Popen([PROGRAM, "read", "jobs", "--group", "workers", "--follow"], stderr=subprocess.DEVNULL) as worker:
+        try:
+            until("the worker has its partitions", lambda: assigned() == [("jobs", 0), ("jobs", 1)])
+            until("its group is stable", lambda: "workers" in listed(confluent.ConsumerGroupState.STABLE))
+            assert "workers" not in listed(confluent.ConsumerGroupState.EMPTY)
+
+            partitions = [kafka.TopicPartition(topic, 0) for topic in ("former", "jobs")]
+            results = python_admin.delete_group_offsets("workers", partitions)
+            assert [results[partition].__name__ for partition in partitions] == ["NoError", "GroupSubscribedToTopicError"]
+            asked = confluent.ConsumerGroupTopicPartitions("workers", [confluent.TopicPartition("former", 0)])
+            assert only(admin.list_consumer_group_offsets([asked])).topic_partitions[0].offset == confluent.OFFSET_INVALID
+        finally:
+            worker.terminate()
+
+    topics = [topic for broker in python_admin.describe_log_dirs() for topic in broker["log_dirs"][0]["topics"]]
+    assert any(topic["name"] == "jobs" and len(topic["partitions"]) == 2 for topic in topics), topics
+    python_admin.close()
 
 
 def plain():
@@ -128,28 +245,36 @@ def plain():
         settings = {"bootstrap.servers": servers, "log_level": 0}
         round_trips(settings)
         admin = AdminClient(settings)
-
-        def create(name, config):
-            admin.create_topics([NewTopic(name, 2, config=config)])[name].result()
-
-        create("short", {"retention.ms": "60000", "retention.bytes": "1000"})
-        [configs] = admin.describe_configs([ConfigResource("topic", "short")]).values()
-        assert [configs.result()[f"retention.{unit}"].value for unit in ("ms", "bytes")] == ["60000", "1000"]
-        admin.delete_topics(["short"])["short"].result()
-        assert "no compaction" in refusal(lambda: create("table", {"cleanup.policy": "compact"}))
         assert "no Kafka transactions" in refusal(confluent.Producer({**settings, "transactional.id": "t"}).init_transactions)
         assert [delivery_error(settings, topic) for topic in ("Automatic", "_groups")] == [None, "TOPIC_EXCEPTION"]
-        assert admin.describe_consumer_groups(["app/kcat"])["app/kcat"].result().state.name == "EMPTY"
-        admin.delete_consumer_groups(["app/kcat"])["app/kcat"].result()
+        assert only(admin.describe_consumer_groups(["app/kcat"])).state.name == "EMPTY"
+        only(admin.delete_consumer_groups(["app/kcat"]))
         until("three groups are listed", lambda: len(admin.list_consumer_groups().result().valid) == 3)
+        # A consumer that subscribes to a pattern takes its topics from this list, and could not commit in those of the nodes.
+        assert not [name for name in admin.list_topics().topics if name.startswith("_")]
+
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda check: check(settings), [with_kafkajs, topic_settings, timestamps, group_tools]))
 
 
 def secure():
     with up(PROGRAM, "--secure") as servers:
         corduroy("access new app --allow read:with_*,write:with_*,read:Lines,write:Lines --output app.cred")
-        settings = dict(line.split("=", 1) for line in corduroy("access kafka app.cred").splitlines())
-        settings.update({"bootstrap.servers": servers, "log_level": 0})
-        round_trips(settings)
+        corduroy("access new tool --allow admin --output tool.cred")
+
+        def settings_of(name):
+            own = dict(line.split("=", 1) for line in corduroy(f"access kafka {name}.cred").splitlines())
+            return {**own, "bootstrap.servers": servers, "log_level": 0}
+
+        settings = settings_of("app")
+        with ThreadPoolExecutor() as pool:
+            kafkajs = pool.submit(with_kafkajs, settings_of("tool"))
+            round_trips(settings)
+            kafkajs.result()
+        change = ConfigEntry("retention.ms", "1", incremental_operation=AlterConfigOpType.SET)
+        resource = ConfigResource("topic", "Lines", incremental_configs=[change])
+        admin = AdminClient(settings)
+        assert "TOPIC_AUTHORIZATION_FAILED" in refusal(lambda: only(admin.incremental_alter_configs([resource])))
         assert delivery_error(settings, "other") == "TOPIC_AUTHORIZATION_FAILED"
         intruder = confluent.Consumer({**settings, "group.id": "billing"})
         intruder.subscribe(["Lines"])
