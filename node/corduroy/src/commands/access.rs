@@ -32,7 +32,7 @@ Examples:
 Rules:
   read:NAME, write:NAME   a topic or service; `*` at the end matches any rest
   cursor:NAME             use the cursors and groups NAME and NAME/...; not needed for one's own name
-  operate                 see, retry and discard dead letters with their inputs; see timers and webhooks
+  operate                 list, retry and discard dead letters; list timers and webhooks. Their keys and data need read:NAME
   metrics                 metrics, and details of health checks
   admin                   everything, including topics and credentials
 

@@ -2,7 +2,7 @@
 //! one *settles* the dead letter. Until then, later events and timers with the same key are blocked (`parked`).
 //!
 //! The id of a dead letter contains its partition: `billing-2-17` is number 17 of `billing/2`.
-use super::{Reason, partitions_of, required_reason};
+use super::{Reason, hidden_text, partitions_of, required_reason};
 use crate::{
     api::{
         http::{
@@ -157,6 +157,14 @@ impl DeadLetter {
         }
     }
 
+    /// Removes the key and the error, unless the sender may read the service.
+    fn visible_to(self, call: &Call) -> Self {
+        match hidden_text(call, &self.service) {
+            Some(hidden) => DeadLetter { key: hidden.clone(), error: hidden, ..self },
+            None => self,
+        }
+    }
+
     /// Decodes the input of the dead letter: the event if it was not turned into a command, otherwise the command.
     fn decode(&self, call: &Call, input: &pb::Input) -> Content {
         let topic = self.source.as_ref().map_or("", |source| source.topic.as_str());
@@ -255,7 +263,7 @@ async fn find_all(call: &Call, filter: &Filter) -> Result<Vec<DeadLetter>, Probl
     let mut found = Vec::new();
     for (at, answer) in partitions.iter().zip(&answers) {
         let mut blocked = count_blocked(answer);
-        let letters = answer.letters.iter().map(|letter| DeadLetter::of(at, letter, &mut blocked));
+        let letters = answer.letters.iter().map(|letter| DeadLetter::of(at, letter, &mut blocked).visible_to(call));
         found.extend(letters.filter(|letter| filter.matches(letter)));
     }
     Ok(found)
@@ -288,7 +296,7 @@ async fn show(call: Call, Path(id): Path<String>) -> Result<Response, Problem> {
     let LetterId { at, number } = locate(&call, &id)?;
     let answer = call.query(at, query_call::What::Letter(number)).await?;
     let found = answer.letters.first().ok_or_else(|| unknown(&id))?;
-    let letter = DeadLetter::of(&at, found, &mut count_blocked(&answer));
+    let letter = DeadLetter::of(&at, found, &mut count_blocked(&answer)).visible_to(&call);
 
     let input = found.input.clone().unwrap_or_default();
     let kind = if is_state(&input) {
@@ -302,7 +310,14 @@ async fn show(call: Call, Path(id): Path<String>) -> Result<Response, Problem> {
     };
     let message = letter.decode(&call, &input);
 
+    // An event or a state that was not turned into a command is data of its source.
     let source = input.source.unwrap_or_default();
+    let of_source = hidden_text(&call, &source.topic).filter(|_| input.event.is_some());
+    if let Some(hidden) = hidden_text(&call, at.service).or(of_source) {
+        let input = Input { kind, name: message.name, data: hidden.into() };
+        return Ok(Json(DeadLetterDetail { letter, record: None, input }).into_response());
+    }
+
     let record =
         input.event.filter(|_| !source.is_state).map(|record| record.at(source.offset, Timestamp(source.time)));
     let decoder = call.services().decoder(&source.topic);

@@ -15,7 +15,10 @@ mod why;
 
 pub(crate) use self::why::{StepJson, StoryJson};
 
-use crate::api::http::{Call, Json, Problem, Routes, ServicePartition, names};
+use crate::{
+    api::http::{Call, Json, Problem, Routes, ServicePartition, names},
+    security::access::Right,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -46,6 +49,13 @@ fn partitions_of<'c>(call: &'c Call, service: Option<&str>) -> Result<Vec<Servic
         found.retain(|at| at.service.eq_ignore_ascii_case(name));
     }
     Ok(found)
+}
+
+/// The text that replaces keys and errors of a topic or service, if the sender may not read it. The right `operate` alone shows that
+/// dead letters and timers exist, but not their content.
+fn hidden_text(call: &Call, topic: &str) -> Option<String> {
+    let right = Right::Read(topic);
+    (!call.principal().may(right)).then(|| format!("(needs {})", right.rule()))
 }
 
 /// Body of a request that removes an input.

@@ -1,6 +1,6 @@
 //! `/_corduroy/timers`: lists and cancels the pending timers and effects of all services. A timer is an input that a service has scheduled
 //! for itself. An effect is a call to the outside; it is stored as a timer that is due at its next attempt.
-use super::{Reason, partitions_of, required_reason};
+use super::{Reason, hidden_text, partitions_of, required_reason};
 use crate::{
     api::http::{
         Call, Command, Json, Limit, Path, Problem, ProblemKind, Query, Routes, ServicePartition, get, post, time,
@@ -88,7 +88,9 @@ async fn list(
         .zip(answers)
         .flat_map(|(at, answer)| answer.timers.into_iter().map(move |timer| (at, timer)))
         .collect();
-    timers.retain(|(_, timer)| filter.key.as_ref().is_none_or(|key| timer.key == *key));
+    if let Some(key) = &filter.key {
+        timers.retain(|(at, timer)| timer.key == *key && hidden_text(&call, at.service).is_none());
+    }
     timers.sort_by_key(|(_, timer)| timer.due);
 
     let log = call.log()?;
@@ -155,7 +157,7 @@ impl Timer {
         let is_running = !log.is_held() && !log.is_paused(at.service);
         let in_progress = timer.effect.is_some() && timer.due <= call.now().0 && is_running;
 
-        Timer {
+        let timer = Timer {
             id: format!("{}-{}-t{}", at.service, at.partition, stable_id(&timer)),
             kind: if timer.effect.is_some() { "effect" } else { "timer" }.to_owned(),
             service: at.service.to_owned(),
@@ -166,7 +168,11 @@ impl Timer {
             command: command.name,
             data: command.data,
             key: timer.key,
-        }
+        };
+
+        let Some(hidden) = hidden_text(call, at.service) else { return timer };
+        let error = timer.error.map(|_| hidden.clone());
+        Timer { key: hidden.clone(), name: hidden, error, data: Value::Null, ..timer }
     }
 }
 
