@@ -11,7 +11,7 @@
 use crate::{
     codec::{Code, Field, Reader, frame, messages::*},
     configs,
-    context::{Context, NoResponse, check_in_cluster},
+    context::{Context, NoResponse, check_in_cluster, merge_repeated},
     fetch::{self, Positions},
     groups,
     list_offsets::list_offsets,
@@ -39,7 +39,11 @@ const STRANGER_BYTES: usize = 4 << 10;
 const REQUEST_BYTES: usize = 16 << 20;
 /// Memory for a topic or partition of a request, until it is answered.
 const ELEMENT_BYTES: usize = 1 << 10;
+/// Memory for what a connection remembers of a partition: a position of its fetches, or the outcome of its last batch.
+const REMEMBERED_BYTES: usize = 512;
 const MAX_PIPELINED: usize = 64;
+/// A member that waits for its group asks the coordinator again and again. So it counts as this many waiting calls.
+const WAITS_OF_MEMBER: usize = 8;
 /// Time for the sign-in, and for the rest of a request that has begun.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection without requests is closed after this time, as by Kafka.
@@ -105,10 +109,14 @@ async fn serve_connection(
     let (input, output) = tokio::io::split(stream);
     let outcomes = Outcomes::default();
     let (queue, queued) = mpsc::channel(MAX_PIPELINED);
-    tokio::select! {
-        end = Box::pin(receive(BufReader::new(input), session, auto_create_partitions, &outcomes, queue)) => end,
-        end = Box::pin(respond(output, queued)) => end,
-    }
+    let share = session.share().clone();
+    let serve = async {
+        tokio::select! {
+            end = Box::pin(receive(BufReader::new(input), session, auto_create_partitions, &outcomes, queue)) => end,
+            end = Box::pin(respond(output, queued, &outcomes)) => end,
+        }
+    };
+    share.in_turns(serve).await
 }
 
 async fn read_length(input: &mut (impl AsyncRead + Unpin), max: usize) -> Result<usize, End> {
@@ -243,9 +251,30 @@ async fn receive<'c>(
 struct Remembered {
     positions: Positions,
     member_id: Option<String>,
+    /// For the positions and the outcomes of this many partitions.
+    memory: Vec<Memory>,
+    partitions: usize,
 }
 
-async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<Queued<'_>>) -> Result<(), End> {
+impl Remembered {
+    /// Reserves memory if the tables of the connection have grown.
+    fn reserve(&mut self, session: &Session, outcomes: &Outcomes) -> Result<(), NoResponse> {
+        let partitions = self.positions.capacity() + outcomes.capacity();
+        if partitions > self.partitions {
+            self.memory.push(
+                session.try_memory((partitions - self.partitions) * REMEMBERED_BYTES).ok_or(NoResponse::NoMemory)?,
+            );
+            self.partitions = partitions;
+        }
+        Ok(())
+    }
+}
+
+async fn respond(
+    mut output: impl AsyncWrite + Unpin,
+    mut queue: mpsc::Receiver<Queued<'_>>,
+    outcomes: &Outcomes,
+) -> Result<(), End> {
     let mut remembered = Remembered::default();
     // A request that can undo a later change, such as an offset commit, is refused if it is too old (`check_recent`): the client may have
     // given up and continued at another node. The age counts from `on_time_at`, when the last request other than a Fetch finished without
@@ -269,7 +298,14 @@ async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<
                     .next()
                     .map_or(Ok(Vec::new()), |text| Err(NoResponse::AppendFailed(text)))
             }
-            Work::Other(request) => Box::pin(answer(&mut cx, &mut remembered, request)).await,
+            Work::Other(request) => {
+                let access_lost = cx.session.clone().access_lost();
+                tokio::select! {
+                    biased;
+                    response = Box::pin(answer(&mut cx, &mut remembered, request)) => response,
+                    denied = access_lost => Err(NoResponse::AccessLost(denied)),
+                }
+            }
         };
         let response = response.map_err(|why| End::of(&cx.header, &why.to_string()))?;
 
@@ -283,6 +319,7 @@ async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<
         }
 
         drop(memory);
+        remembered.reserve(&cx.session, outcomes).map_err(|why| End::of(&cx.header, &why.to_string()))?;
         let memory = cx.session.try_memory(response.len());
         if memory.is_none() && response.len() > STRANGER_BYTES {
             return Err(End::of(&cx.header, &NoResponse::NoMemory.to_string()));
@@ -293,12 +330,21 @@ async fn respond(mut output: impl AsyncWrite + Unpin, mut queue: mpsc::Receiver<
 }
 
 /// Carries out a request other than Produce, and encodes its response.
-async fn answer(cx: &mut Context, remembered: &mut Remembered, request: Request) -> Result<Vec<u8>, NoResponse> {
+async fn answer(cx: &mut Context, remembered: &mut Remembered, mut request: Request) -> Result<Vec<u8>, NoResponse> {
     // The sender's rights may have changed while the request waited in the queue.
     cx.session.renew().map_err(NoResponse::AccessLost)?;
     if let Request::Metadata(_) | Request::FindCoordinator(_) = request {
         check_in_cluster(cx.log()).await.map_err(NoResponse::NotInCluster)?;
     }
+
+    match &mut request {
+        Request::Fetch(request) => merge_repeated(&mut request.topics, |partition| partition.index),
+        Request::OffsetCommit(request) => merge_repeated(&mut request.topics, |partition| partition.index),
+        _ => {}
+    }
+    let is_member = matches!(request, Request::JoinGroup(_) | Request::SyncGroup(_));
+    let begin_wait = || cx.session.share().begin_wait(WAITS_OF_MEMBER).ok_or(NoResponse::TooManyWaits);
+    let _waiting = is_member.then(begin_wait).transpose()?;
 
     let header = &cx.header;
     Ok(match request {

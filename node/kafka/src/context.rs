@@ -10,7 +10,11 @@ use corduroy_runtime::{
     kafka_port::{RequestError, Session},
 };
 use futures::{StreamExt as _, stream};
-use std::{fmt, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    fmt,
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
 
 /// Partitions of a request that are handled at once.
@@ -37,6 +41,7 @@ pub(crate) enum NoResponse {
     /// An append with `acks=0` has failed with this text.
     AppendFailed(String),
     NoMemory,
+    TooManyWaits,
     UnexpectedSignIn,
 }
 
@@ -47,6 +52,7 @@ impl fmt::Display for NoResponse {
             NoResponse::AccessLost(denied) => write!(f, "{denied}"),
             NoResponse::AppendFailed(text) => f.write_str(text),
             NoResponse::NoMemory => f.write_str("there is no memory for its response"),
+            NoResponse::TooManyWaits => f.write_str("these credentials have too many waiting requests at this node"),
             NoResponse::UnexpectedSignIn => f.write_str(
                 "the client has signed in already, or this node has no cluster key: then set security.protocol=PLAINTEXT",
             ),
@@ -78,7 +84,7 @@ impl Context {
         match error {
             RequestError::Denied(denied) => self.logged(Code::TOPIC_AUTHORIZATION_FAILED.because(denied)),
             RequestError::Log(error @ LogError::Invalid(_)) => self.logged(Code::INVALID_TOPIC.because(error)),
-            // The node is stopping.
+            // The node is stopping, or cannot confirm the rights now.
             other => Code::NOT_LEADER_OR_FOLLOWER.because(other),
         }
     }
@@ -176,6 +182,17 @@ pub(crate) fn code_of<T>(result: Result<T, Error>) -> Code {
 /// All partitions of a request, each with the name of its topic.
 pub(crate) fn flatten<P>(topics: &[Topic<P>]) -> Vec<(&str, &P)> {
     topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| (&*topic.name, partition))).collect()
+}
+
+/// Keeps only the last mention of each partition, as Kafka does. Otherwise a small request could ask for any amount of work.
+pub(crate) fn merge_repeated<P>(topics: &mut [Topic<P>], index_of: impl Fn(&P) -> u32) {
+    let mut seen = HashMap::<&str, HashSet<u32>>::new();
+    for Topic { name, partitions } in topics.iter_mut().rev() {
+        let seen = seen.entry(name.as_str()).or_default();
+        partitions.reverse();
+        partitions.retain(|partition| seen.insert(index_of(partition)));
+        partitions.reverse();
+    }
 }
 
 /// Arranges results in the order of [`flatten`] as the topics of a response.

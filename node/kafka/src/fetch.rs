@@ -9,22 +9,20 @@ use crate::{
     context::{Context, NoResponse, arrange, flatten, millis},
 };
 use corduroy_log::{Consistency, LogError, Offset, Partition, PartitionId, Record};
-use corduroy_runtime::kafka_port::Memory;
+use corduroy_runtime::{access::Right, kafka_port::Memory};
 use futures::{
-    StreamExt as _,
+    FutureExt as _, StreamExt as _,
     stream::{BoxStream, FuturesUnordered},
 };
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, iter, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
 /// Maximum bytes of records in a response, and in one partition of a response.
 const RESPONSE_BYTES: usize = 8 << 20;
 const PARTITION_BYTES: usize = 1 << 20;
-/// Memory that is set aside while a page is read and decoded.
-const READ_BYTES: usize = 16 << 20;
 const MAX_WAIT: Duration = Duration::from_secs(300);
 /// How often a waiting fetch checks that this node still leads, and that the sender may still read.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 type Pages = BoxStream<'static, Result<Vec<Record>, LogError>>;
 
@@ -39,6 +37,12 @@ struct Reading {
     max_bytes: usize,
     batches: Vec<u8>,
     is_full: bool,
+}
+
+/// The end of the wait for one partition of a request.
+struct Arrival {
+    at: usize,
+    result: Result<(), Code>,
 }
 
 /// The bytes of records in a response so far, their limit, and the memory that is reserved for them.
@@ -88,17 +92,15 @@ impl Reading {
         }
 
         self.is_full = true;
-        let page_memory = match cx.session.try_memory(READ_BYTES) {
-            Some(memory) if room > 0 || budget.used == 0 => memory,
-            None if budget.used == 0 => cx.session.memory(READ_BYTES).await,
-            _ => return Ok(()),
-        };
+        if room == 0 && budget.used > 0 {
+            return Ok(());
+        }
 
+        let _slot = cx.session.share().read_slot().await;
         let mut pages = self.pages.take().unwrap_or_else(|| self.partition.subscribe(self.next, self.max_bytes as u64));
         let records = pages.next().await.ok_or(Code::NOT_LEADER_OR_FOLLOWER)?.map_err(read_error)?;
         let mut encoded = Vec::new();
         let count = batch::encode(&records, None, room, &mut encoded);
-        drop(page_memory);
 
         let Some(memory) = cx.session.try_memory(encoded.len()).filter(|_| encoded.len() <= room || budget.used == 0)
         else {
@@ -115,6 +117,13 @@ impl Reading {
         self.is_full = count < records.len();
         self.pages = (!self.is_full).then_some(pages);
         Ok(())
+    }
+
+    /// Resolves when the partition has further records, or is closed. `at`: its place in the request.
+    fn arrival(&self, at: usize) -> impl Future<Output = Arrival> + use<> {
+        let partition = self.partition.clone();
+        let next = self.next;
+        async move { Arrival { at, result: partition.wait_past(next).await.map(drop).map_err(read_error) } }
     }
 
     /// Returns the result for the partition, and remembers where the next fetch will continue.
@@ -136,6 +145,81 @@ impl Reading {
     }
 }
 
+impl Budget {
+    fn has(&self, min_bytes: i32) -> bool {
+        self.used as i64 >= min_bytes.into()
+    }
+}
+
+async fn read_more(cx: &Context, result: &mut Result<Reading, Code>, budget: &mut Budget) {
+    if let Ok(reading) = result
+        && let Err(code) = reading.read(cx, budget).await
+    {
+        *result = Err(code);
+    }
+}
+
+fn can_wait(result: &Result<Reading, Code>) -> bool {
+    result.as_ref().is_ok_and(|reading| !reading.is_full)
+}
+
+/// Adds records as they arrive, until the response has enough or an error, or its time is up. Only a partition with new records is
+/// read again.
+async fn wait(
+    cx: &mut Context,
+    request: &Fetch,
+    readings: &mut [Result<Reading, Code>],
+    budget: &mut Budget,
+    deadline: Instant,
+) -> Result<(), NoResponse> {
+    let mut next_check = Instant::now() + CHECK_INTERVAL;
+    let Some(_waiting) = cx.session.share().begin_wait(readings.len().max(1)) else {
+        // The sender has used up its share. It would repeat the fetch at once, so the response is delayed.
+        sleep_until(deadline.min(next_check)).await;
+        return Ok(());
+    };
+
+    let mut arrivals =
+        FuturesUnordered::from_iter(readings.iter().flatten().enumerate().map(|(at, it)| it.arrival(at)));
+    while !budget.has(request.min_bytes) && Instant::now() < deadline {
+        tokio::select! {
+            Some(first) = arrivals.next() => {
+                let others = iter::from_fn(|| arrivals.next().now_or_never().flatten());
+                let arrived = Vec::from_iter(iter::once(first).chain(others));
+                for Arrival { at, result } in &arrived {
+                    match result {
+                        Ok(()) => read_more(cx, &mut readings[*at], budget).await,
+                        Err(code) => readings[*at] = Err(*code),
+                    }
+                    arrivals.extend(readings[*at].as_ref().map(|reading| reading.arrival(*at)));
+                }
+                if !arrived.iter().all(|arrival| can_wait(&readings[arrival.at])) {
+                    break;
+                }
+            }
+            () = sleep_until(deadline.min(next_check)) => {
+                next_check = Instant::now() + CHECK_INTERVAL;
+                cx.session.renew().map_err(NoResponse::AccessLost)?;
+                let may_read = |topic: &Topic<_>| topic.partitions.is_empty() || cx.session.principal().may(Right::Read(&topic.name));
+                if fail_without_leadership(readings) || !request.topics.iter().all(may_read) {
+                    break;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Gives the partitions that this node no longer leads an error. Returns whether there are any.
+fn fail_without_leadership(readings: &mut [Result<Reading, Code>]) -> bool {
+    for result in readings.iter_mut() {
+        if result.as_ref().is_ok_and(|reading| reading.partition.leader_term().is_none()) {
+            *result = Err(Code::NOT_LEADER_OR_FOLLOWER);
+        }
+    }
+    readings.iter().any(Result::is_err)
+}
+
 pub(crate) async fn fetch(
     cx: &mut Context,
     positions: &mut Positions,
@@ -151,36 +235,17 @@ pub(crate) async fn fetch(
 
     let mut budget =
         Budget { used: 0, max_bytes: (request.max_bytes.max(0) as usize).min(RESPONSE_BYTES), memory: Vec::new() };
-    loop {
-        for result in &mut readings {
-            if let Ok(reading) = result
-                && let Err(code) = reading.read(cx, &mut budget).await
-            {
-                *result = Err(code);
-            }
-        }
-        let cannot_wait = readings.iter().any(|result| result.as_ref().map_or(true, |reading| reading.is_full));
-        if cannot_wait || budget.used as i64 >= request.min_bytes.into() || Instant::now() >= deadline {
-            break;
-        }
+    for result in &mut readings {
+        read_more(cx, result, &mut budget).await;
+    }
+    if readings.iter().all(can_wait) && !budget.has(request.min_bytes) && Instant::now() < deadline {
+        wait(cx, &request, &mut readings, &mut budget, deadline).await?;
+    }
 
-        let mut arrivals = FuturesUnordered::new();
-        for Reading { partition, next, .. } in readings.iter().flatten() {
-            arrivals.push(partition.wait_past(*next));
-        }
-        tokio::select! {
-            Some(_) = arrivals.next() => {}
-            () = sleep_until(deadline.min(Instant::now() + CHECK_INTERVAL)) => {}
-        }
-        drop(arrivals);
-
-        cx.session.renew().map_err(NoResponse::AccessLost)?;
-        for (result, (topic, _)) in readings.iter_mut().zip(&asked) {
-            if let Err(error) = cx.check_read(topic) {
-                *result = Err(error.code);
-            } else if result.as_ref().is_ok_and(|reading| reading.partition.leader_term().is_none()) {
-                *result = Err(Code::NOT_LEADER_OR_FOLLOWER);
-            }
+    // The right may have ended while the fetch waited for records, for memory or for its turn.
+    for (result, (topic, _)) in readings.iter_mut().zip(&asked).filter(|(result, _)| result.is_ok()) {
+        if let Err(error) = cx.check_read(topic) {
+            *result = Err(error.code);
         }
     }
 

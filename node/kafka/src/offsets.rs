@@ -7,14 +7,14 @@
 //! **Invariant**: a partition that does not answer is reported as an error, never as "no offset", which would reset the consumer.
 use crate::{
     codec::{Code, Error, messages::*},
-    context::{Context, code_of, flatten, for_each_partition},
+    context::{Context, code_of, flatten, for_each_partition, merge_repeated},
     groups::{CONSUMER, call, check_group, check_visible, group_error, sender},
     list_offsets::EARLIEST,
 };
 use corduroy_log::{Consistency, Cursor, LogError, check_topic_name};
 use corduroy_proto::groups::{FenceRequest, Group, group_call::Action};
 use corduroy_runtime::{access::Right, kafka_port::RequestError};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The longest metadata of a cursor.
 const METADATA_BYTES: usize = 4096;
@@ -169,7 +169,7 @@ pub(crate) async fn fetch(cx: &Context, OffsetFetch { group, topics, .. }: Offse
     };
 
     // With its metadata, a partition in the response can be a thousand times as large as in the request.
-    remove_duplicates(&mut asked);
+    merge_repeated(&mut asked, |index| *index);
     let _memory = cx.session.memory(flatten(&asked).len() * METADATA_BYTES).await;
 
     let group = &group;
@@ -189,15 +189,6 @@ pub(crate) async fn fetch(cx: &Context, OffsetFetch { group, topics, .. }: Offse
         topics.retain(|topic| !topic.partitions.is_empty());
     }
     OffsetFetchResponse { topics, error, ..Default::default() }
-}
-
-/// Keeps only the first mention of each partition.
-fn remove_duplicates(topics: &mut [Topic<u32>]) {
-    let mut seen = BTreeMap::<_, BTreeSet<_>>::new();
-    for topic in topics {
-        let seen = seen.entry(topic.name.clone()).or_default();
-        topic.partitions.retain(|index| seen.insert(*index));
-    }
 }
 
 fn to_committed_offset(index: u32, found: Result<Option<Cursor>, Code>) -> CommittedOffset {

@@ -26,14 +26,11 @@ use futures::{
     future::{BoxFuture, join_all},
 };
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep, timeout_at},
-};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Bounds on the time for which a request waits while a partition is busy.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,6 +39,8 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 const FAILURE_MEMORY: Duration = Duration::from_secs(2);
 /// Partitions of which a connection remembers the last outcome.
 const MAX_PARTITIONS: usize = 2048;
+/// Bytes that the batches of one request may have when they are unpacked. The client sends further batches again.
+const UNPACKED_BYTES: usize = 32 << 20;
 
 pub(crate) fn init_producer(cx: &Context, request: InitProducerId) -> InitProducerIdResponse {
     match request.transactional_id {
@@ -73,6 +72,11 @@ impl Outcome {
 }
 
 impl Outcomes {
+    /// The number of partitions for which it has allocated memory.
+    pub(crate) fn capacity(&self) -> usize {
+        self.lock().capacity()
+    }
+
     fn lock(&self) -> MutexGuard<'_, HashMap<(String, u32), Outcome>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -107,6 +111,24 @@ struct Appended {
 
 type PendingAck = BoxFuture<'static, Result<Appended, Error>>;
 
+/// What is left for the batches of a request.
+struct Budget {
+    deadline: Instant,
+    unpacked_bytes: usize,
+}
+
+/// Refuses a request that has several batches for one partition. Its response could not tell them apart.
+fn check_distinct(request: &Produce) -> Result<(), Error> {
+    let mut seen = HashMap::<&str, HashSet<u32>>::new();
+    for topic in &request.topics {
+        let seen = seen.entry(&topic.name).or_default();
+        if !topic.partitions.iter().all(|partition| seen.insert(partition.index)) {
+            return Err(Code::INVALID_REQUEST.because("a request must have exactly one batch for each partition"));
+        }
+    }
+    Ok(())
+}
+
 /// Submits the batches of a request in order. Once this returns, the next request may be submitted. The returned future yields the
 /// response.
 pub(crate) async fn submit<'c>(
@@ -115,11 +137,13 @@ pub(crate) async fn submit<'c>(
     request: Produce,
 ) -> BoxFuture<'c, ProduceResponse> {
     let deadline = Instant::now() + millis(request.timeout_ms, MAX_TIMEOUT).max(MIN_TIMEOUT);
+    let mut budget = Budget { deadline, unpacked_bytes: UNPACKED_BYTES };
+    let distinct = check_distinct(&request).map_err(|error| cx.logged(error));
     let mut may_pipeline = true;
     let mut submitted = Vec::new();
 
     for (topic, partition) in flatten(&request.topics) {
-        let allowed = check(cx, &request, topic);
+        let allowed = distinct.clone().and_then(|()| check(cx, &request, topic));
         let producer = batch::producer(&partition.records).filter(|_| allowed.is_ok());
         let last = producer.and_then(|producer| outcomes.last(topic, partition.index, producer));
         let ack = match allowed {
@@ -129,7 +153,7 @@ pub(crate) async fn submit<'c>(
             Ok(()) => {
                 let is_repeated =
                     last.zip(producer).is_some_and(|(last, next)| last.producer.sequence == next.sequence);
-                submit_batch(cx, topic, partition, is_repeated, deadline).await
+                submit_batch(cx, topic, partition, is_repeated, &mut budget).await
             }
             Err(error) => Err(error),
         };
@@ -175,6 +199,10 @@ fn check(cx: &Context, request: &Produce, topic: &str) -> Result<(), Error> {
     if !(-1..=1).contains(&request.acks) {
         return Err(Code::INVALID_REQUIRED_ACKS.because("acks must be 0, 1 or all"));
     }
+    check_append(cx, topic)
+}
+
+fn check_append(cx: &Context, topic: &str) -> Result<(), Error> {
     cx.session.entrance().check_append(topic).map_err(|error| cx.topic_refusal(error))
 }
 
@@ -183,11 +211,16 @@ async fn submit_batch(
     topic: &str,
     request: &ProducePartition,
     is_repeated: bool,
-    deadline: Instant,
+    budget: &mut Budget,
 ) -> Result<PendingAck, Error> {
     let partition = cx.led_partition(topic, request.index)?;
     let settings = cx.log().kafka_settings(topic);
     check_batch_size(settings, topic, &request.records).map_err(|error| cx.logged(error))?;
+    let deadline = budget.deadline;
+    if budget.unpacked_bytes == 0 {
+        let text = format!("not tried: the batches before it have {UNPACKED_BYTES} bytes when they are unpacked");
+        return Err(Code::REQUEST_TIMED_OUT.because(text));
+    }
 
     let bytes = request.records.clone();
     let limit = cx.log().limits().batch_bytes as usize;
@@ -200,9 +233,14 @@ async fn submit_batch(
     let is_costly = batch::is_costly(&bytes);
     let decode = move || (batch::decode(bytes, limit), memory);
     let (decoded, _memory) = match is_costly {
-        true => spawn_blocking(decode).await.map_err(|error| Code::INVALID_RECORD.because(error))?,
+        true => cx.session.share().compute(decode).await.map_err(|error| Code::INVALID_RECORD.because(error))?,
         false => decode(),
     };
+    // An invalid batch may have been unpacked up to the limit.
+    let invalid_bytes = if is_costly { limit } else { 0 };
+    let bytes = decoded.as_ref().map_or(invalid_bytes, |(_, records)| records.iter().map(unpacked_bytes).sum());
+    budget.unpacked_bytes = budget.unpacked_bytes.saturating_sub(bytes);
+
     let (producer, mut records) = decoded.map_err(|error| cx.logged(error))?;
     check_record_sizes(&records, cx.log().limits().record_bytes).map_err(|error| cx.logged(error))?;
     let has_log_time = settings.uses_log_time;
@@ -221,6 +259,8 @@ async fn submit_batch(
         error => Error::from(error),
     };
     loop {
+        // The right may have ended while the batch waited.
+        check_append(cx, topic)?;
         match partition.submit_with(&records, &options) {
             // Retry here: after an error, a producer that is not idempotent would resend this batch behind later ones.
             Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline => sleep(retry_after).await,
@@ -246,6 +286,11 @@ fn check_record_sizes(records: &[NewRecord], limit: u64) -> Result<(), Error> {
         ))),
         false => Ok(()),
     }
+}
+
+/// Empty records and headers count, too.
+fn unpacked_bytes(record: &NewRecord) -> usize {
+    record.size() as usize + 8 * (1 + record.headers.len())
 }
 
 fn to_stamp(cx: &Context, Producer { id, epoch, sequence }: Producer) -> ProducerStamp {

@@ -167,6 +167,25 @@ async fn script() {
         assert_eq!(at_leader(log, fetch).await, expected, "offset {offset}");
     }
 
+    let repeat_partitions = async |mut client: Client| {
+        let mut records = Vec::new();
+        batch::encode(&[NewRecord::new("x").at(0, Timestamp(0))], None, usize::MAX, &mut records);
+        let once = || topic(ProducePartition { index: 0, records: records.clone().into() });
+        let response =
+            client.ask(Produce { topics: once().into_iter().chain(once()).collect(), ..Default::default() }).await;
+        let errors = response.topics.iter().map(|topic| topic.partitions[0].error);
+        assert_eq!(Vec::from_iter(errors), [Code::INVALID_REQUEST; 2]);
+
+        // The last mention counts.
+        let from = |offset| FetchPartition { offset, max_bytes: 1000, ..Default::default() };
+        let topics = vec![Topic { name: "T".into(), partitions: vec![from(0), from(0), from(5)] }];
+        let response = client.ask(Fetch { max_bytes: 1000, topics, ..Default::default() }).await;
+        assert_eq!(response.topics[0].partitions.len(), 1);
+        let FetchResult { error, records, .. } = only(response.topics);
+        (error, batch::decode(records, 1000).map_or(0, |(_, records)| records.len() as i64))
+    };
+    assert_eq!(at_leader(log, repeat_partitions).await, (Code::NONE, 1));
+
     // A Rust consumer continues where the Kafka consumer has stopped, and the other way round.
     let client = corduroy_client::Client::builder().endpoints(cluster.grpc()).connect().await.unwrap();
     let mut member = client.group("g").topic("T").join().await.unwrap();
@@ -203,4 +222,45 @@ async fn script() {
         Fetch { topics: topic(FetchPartition { offset: 7, ..Default::default() }), ..Default::default() };
     assert_eq!(only(last.ask(past_the_end).await.topics).error, Code::NOT_LEADER_OR_FOLLOWER);
     assert!(matches!(last.committed().await, (Code::COORDINATOR_LOAD_IN_PROGRESS | Code::NOT_COORDINATOR, -1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn produce_stops_at_its_budget_and_fetch_ends_at_a_new_record() {
+    timeout(Duration::from_secs(180), budget_script()).await.unwrap();
+}
+
+async fn budget_script() {
+    let config = || KafkaConfig { listen: free_port().unwrap(), advertise: None, auto_create_partitions: 10 };
+    let cluster = LocalCluster::with(1, move |node| config().add_to(node)).await.unwrap();
+    let log = cluster.node(1).unwrap().log();
+    let leads = |index| log.partition("T", index).is_ok_and(|partition| partition.leader_term().is_some());
+    while log.members()[0].kafka.is_empty() {
+        sleep(PAUSE).await;
+    }
+    while !(0..10).all(leads) {
+        Client::connect(&log, 1).await;
+    }
+
+    let (mut consumer, _) = Client::connect(&log, 1).await;
+    let partitions =
+        Vec::from_iter((0..10).map(|index| FetchPartition { index, max_bytes: 1000, ..Default::default() }));
+    let topics = vec![Topic { name: "T".into(), partitions }];
+    let fetch =
+        consumer.ask(Fetch { max_wait_ms: 300_000, min_bytes: 1, max_bytes: 1000, topics, ..Default::default() });
+
+    // An invalid batch of this size counts as `limits.batch`.
+    let (mut producer, _) = Client::connect(&log, 1).await;
+    let invalid = |index| ProducePartition { index, records: vec![0; 200_000].into() };
+    let count = (32 << 20) / log.limits().batch_bytes as u32;
+    let topics = vec![Topic { name: "T".into(), partitions: (0..=count).map(invalid).collect() }];
+    let produce = async {
+        let response = producer.ask(Produce { topics, timeout_ms: 60_000, ..Default::default() }).await;
+        let is_tried = |result: &ProduceResult| result.error != Code::REQUEST_TIMED_OUT;
+        assert_eq!(response.topics[0].partitions.iter().position(|result| !is_tried(result)), Some(count as usize));
+        log.append_to("T", 7, vec![NewRecord::new("x")]).await.unwrap();
+    };
+
+    let (fetched, ()) = tokio::join!(fetch, produce);
+    let with_records = fetched.topics[0].partitions.iter().filter(|result| !result.records.is_empty());
+    assert_eq!(Vec::from_iter(with_records.map(|result| result.index)), [7]);
 }

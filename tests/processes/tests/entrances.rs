@@ -4,6 +4,7 @@ mod clients;
 
 use self::clients::{Entrance, TestNode};
 use corduroy_log::{Consistency, NewRecord, NewTopic};
+use futures::future::join_all;
 use std::fs;
 
 /// The partition that has three records from the start. No case appends to it.
@@ -143,6 +144,7 @@ fn cases() -> Vec<Case> {
         ),
         case("commit in a topic that does not exist", commit(OWNER, 0), REFUSED).at("unknown"),
         case("commit without the right to read", commit("eve", 3), REFUSED).by_stranger(),
+        case("commit a cursor beyond the 1000 of one name", commit("eve/more", 0), REFUSED).at("other").by_stranger(),
         case("commit the cursor of another name", commit("eve", 3), REFUSED).except(&[(Embedded, "cursor at 3")]),
         case("delete a cursor", Action::DeleteCursor { name: OWNER }, DELETED),
         case("delete a cursor without the right to read", Action::DeleteCursor { name: "eve" }, REFUSED).by_stranger(),
@@ -215,6 +217,13 @@ async fn each_request_has_the_same_result_at_every_entrance() {
     for entrance in Entrance::ALL {
         node.create_topic(NewTopic::new(entrance.topic(), 4)).await;
         node.log().append_to(entrance.topic(), FILLED, vec![NewRecord::new("x"); 3]).await.unwrap();
+    }
+    node.create_topic(NewTopic::new("other", 4)).await;
+    let log = node.log();
+    let commit =
+        async |number: u32| log.commit_cursor("other", FILLED, &format!("eve/{number}"), 0, 0, "").await.unwrap();
+    for hundred in 0..10 {
+        join_all((0..100).map(|number| commit(100 * hundred + number))).await;
     }
 
     let mut table =

@@ -10,6 +10,7 @@ use crate::connection_audit::RefusalCounter;
 use futures::task::AtomicWaker;
 use std::{
     collections::HashMap,
+    fmt::Debug,
     io,
     net::{IpAddr, Ipv6Addr},
     sync::{
@@ -103,6 +104,8 @@ struct State {
 struct Usage {
     /// The client. `None`: it is anonymous.
     name: Option<String>,
+    /// See [`ClientConnection::keep_while_signed_in`].
+    kept: Option<Box<dyn Debug + Send>>,
     /// Bytes of the buffers of its server.
     server: usize,
     /// Bytes that were received since the last write, and their maximum.
@@ -303,9 +306,18 @@ impl ClientConnection {
         self.is_signed_in()
     }
 
+    /// Keeps a value, such as a reservation of memory, until the connection signs out or ends. Replaces an earlier one.
+    pub fn keep_while_signed_in(&self, value: Box<dyn Debug + Send>) {
+        let mut usage = lock(&self.0.usage);
+        usage.kept = usage.name.is_some().then_some(value);
+    }
+
     /// Makes the connection anonymous again.
     pub fn sign_out(&self) {
-        self.update(|usage| usage.name.take().iter().for_each(|name| self.0.port.leave(name)));
+        self.update(|usage| {
+            usage.kept = None;
+            usage.name.take().iter().for_each(|name| self.0.port.leave(name));
+        });
     }
 
     /// Whether the connection is not anonymous.

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   command line, Rust client ─▶ gRPC ─┐
-//!                                HTTP ─┼─▶ Entrance: names, rights, quotas, positions, audit ─┐
+//!                                HTTP ─┼─▶ Entrance: names, rights, shares, positions, audit ─┐
 //!                               Kafka ─┘                                                      ├─▶ log: keys, sizes, stamps, metrics of appends
 //!                                                                            embedded code ───┘
 //! ```
@@ -11,13 +11,15 @@
 //! **Invariant**: a name is checked first, so later errors quote only short names. The right is checked next, so a client
 //! without the right does not even learn whether the topic exists.
 //!
+//! **Invariant**: each check uses the rights that the sender has at that moment. A request that waits or has many parts checks again.
+//!
 //! `docs/use/entrances.md` lists the intended differences between the protocols. A test runs each of its rows through each protocol.
 use crate::{
     api::shared::Shared,
     engine::registry::Registry,
     monitoring::alerts,
     security::{
-        access::{AccessDenied, Principal, Right, consumer_of},
+        access::{AccessDenied, Principal, QuotaPermit, Right, Share, Slot, consumer_of},
         authentication::RequestAudit,
     },
 };
@@ -25,10 +27,12 @@ use corduroy_log::{
     AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, NewRecord, NodeId, Offset, Partition, ProjectionCursor,
     Record, Topic, check_cursor_name, check_topic_name, partition_for_key,
 };
+use corduroy_proto::Header;
 use futures::future::{BoxFuture, join_all};
 use std::{
     collections::BTreeMap,
     ops::Range,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -123,6 +127,11 @@ impl Batches {
     }
 }
 
+/// Bytes of memory of a decoded record. An empty one takes 44 times its size in a gRPC message.
+pub(crate) fn decoded_bytes(record: &NewRecord) -> usize {
+    size_of::<NewRecord>() + record.headers.capacity() * size_of::<Header>() + record.size() as usize
+}
+
 /// Where a record was appended.
 #[derive(serde::Serialize, schemars::JsonSchema)]
 pub(crate) struct RecordPosition {
@@ -175,10 +184,30 @@ pub(crate) enum CursorChange {
 
 impl Entrance<'_> {
     fn require(self, right: Right<'_>, object: &str) -> Result<(), RequestError> {
-        self.principal.require(right).map_err(|denied| {
+        let renewed = self.shared.opened().filter(|_| self.shared.guard().is_on()).map(|log| {
+            let mut principal = self.principal.clone();
+            principal.renew(log);
+            principal
+        });
+        let principal = renewed.as_ref().unwrap_or(self.principal);
+
+        principal.require(right).map_err(|denied| {
             self.request.request_audit().inspect(|audit| audit.refuse(&denied, object));
             RequestError::Denied(denied)
-        })
+        })?;
+        Ok(principal.check_lease().map_err(|denied| LogError::Unavailable(denied.to_string()))?)
+    }
+
+    /// The sender's share of this node.
+    pub fn share(self) -> Share {
+        self.shared.shares().of(self.principal.name())
+    }
+
+    /// Waits until the sender may read a page of records, and then checks its right. The records must exist already.
+    pub async fn begin_read(self, topic: &str) -> Result<Slot, RequestError> {
+        let slot = self.share().read_slot().await;
+        self.check_read(topic)?;
+        Ok(slot)
     }
 
     fn check_running(self) -> Result<(), LogError> {
@@ -343,9 +372,7 @@ impl Entrance<'_> {
                 ("delete", if old.is_some() { String::new() } else { ", which did not exist".into() })
             }
         };
-        if change != CursorChange::Delete {
-            self.check_cursor_quota(cursor).await?;
-        }
+        let _place = if change == CursorChange::Delete { None } else { self.reserve_cursor(cursor).await? };
 
         // Skipped without stored ids: this check would refuse a topic that this node does not know yet, whereas the log looks it up.
         if let CursorChange::Commit(offset, stored) = change
@@ -361,19 +388,26 @@ impl Entrance<'_> {
         Ok(result)
     }
 
-    /// Refuses a new cursor if its consumer already has [`CURSORS_PER_CONSUMER`] cursors in the partition.
-    async fn check_cursor_quota(self, CursorPath { topic, partition, name }: CursorPath<'_>) -> Result<(), LogError> {
+    /// Refuses a new cursor if its consumer already has [`CURSORS_PER_CONSUMER`] cursors in the partition. Keep the result until the
+    /// cursor is created, so that concurrent requests count it. `None`: the cursor exists, or the sender has no limit.
+    pub(crate) async fn reserve_cursor(self, cursor: CursorPath<'_>) -> Result<Option<QuotaPermit>, LogError> {
+        let CursorPath { topic, partition, name } = cursor;
         let log = self.shared.log()?;
         if self.principal.may(Right::Cursor("*"))
             || log.cursor(topic, partition, name, Consistency::Stale).await?.is_some()
         {
-            return Ok(());
+            return Ok(None);
         }
 
         let prefix = format!("{}/", consumer_of(name));
+        let owner: Arc<str> = format!("{prefix}{topic}/{partition}").into();
+        let place = self.shared.new_cursors().take(&owner, 1);
+        let being_created = self.shared.new_cursors().held_by(&owner);
+
         let next = log.cursors(topic, partition, &prefix, CURSORS_PER_CONSUMER, Consistency::Stale).await?;
-        if next.iter().filter(|(other, _)| other.starts_with(&prefix)).count() < CURSORS_PER_CONSUMER as usize {
-            return Ok(());
+        let existing = next.iter().filter(|(other, _)| other.starts_with(&prefix)).count();
+        if existing + being_created <= CURSORS_PER_CONSUMER as usize {
+            return Ok(place);
         }
         let limit = CURSORS_PER_CONSUMER.into();
         Err(LogError::TooMany { what: "cursors of one consumer", partition: format!("{topic}/{partition}"), limit })

@@ -9,7 +9,7 @@ use crate::{
     config::{NodeConfig, reachable_address, split_address, start_error::StartError},
     groups::Groups,
     security::{
-        access::{AccessDenied, NotSignedIn, Principal, QuotaPermit, Right},
+        access::{AccessDenied, NotSignedIn, Principal, QuotaPermit, Right, Share},
         audit::{AuditEvent, Outcome},
         authentication::{RequestAudit, authenticate_token},
     },
@@ -19,6 +19,7 @@ use corduroy_log::{
     CLUSTER_TOPIC, Consistency, Cursor, Log, LogError, NewTopic, Offset, Retention, Topic,
     world::real::{ClientConnection, ClientListener, ClientStream},
 };
+use corduroy_proto::Backoff;
 use corduroy_proto::v1::KafkaSettings;
 use corduroy_tls::Protocol;
 use futures::future::BoxFuture;
@@ -32,8 +33,12 @@ use tokio::{net::TcpListener, time::sleep};
 
 pub use crate::api::entrance::{Entrance, RequestError};
 
-/// How often a request asks for memory while there is none.
-const MEMORY_POLL: Duration = Duration::from_millis(10);
+/// Pauses of a request that asks for memory while there is none.
+const MEMORY_POLL: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(320));
+/// The most memory that a request which can wait leaves to others with its name. Their responses cannot wait.
+const HEADROOM: usize = 32 << 20;
+/// How often a request that waits checks that its token is still valid.
+const ACCESS_CHECK: Duration = Duration::from_millis(500);
 /// Clients repeat refused requests. So the log of the node gets at most this many different warnings in this time.
 const MAX_WARNINGS: usize = 20;
 const WARNING_WINDOW: Duration = Duration::from_secs(60);
@@ -146,10 +151,11 @@ impl Stranger {
     pub async fn sign_in(&self, token: &str) -> Result<Session, NotSignedIn> {
         let Connection { shared, connection, .. } = &*self.0;
         match authenticate_token(shared.guard(), Some(token)).await {
-            Ok(principal) if connection.sign_in(principal.name()) => {
-                Ok(Session { connection: self.0.clone(), principal, api: "", began: Instant::now() })
+            Ok(principal) => {
+                let share = shared.shares().of(principal.name());
+                share.sign_in(connection)?;
+                Ok(Session { connection: self.0.clone(), principal, share, api: "", began: Instant::now() })
             }
-            Ok(_) => Err(NotSignedIn::OverQuota),
             Err(NotSignedIn::Unavailable) => Err(NotSignedIn::Unavailable),
             Err(why) => {
                 shared.metrics().recorder.counter(&REFUSED_SIGN_INS, &[]).increment(1);
@@ -166,15 +172,14 @@ impl Stranger {
 }
 
 /// A part of the node's memory for clients, until this is dropped.
-pub struct Memory {
-    _permit: QuotaPermit,
-}
+pub type Memory = QuotaPermit;
 
 /// A client that has signed in, during one of its requests.
 #[derive(Clone)]
 pub struct Session {
     connection: Arc<Connection>,
     principal: Principal,
+    share: Share,
     api: &'static str,
     began: Instant,
 }
@@ -227,6 +232,11 @@ impl Session {
         &self.principal
     }
 
+    /// The client's share of this node.
+    pub fn share(&self) -> &Share {
+        &self.share
+    }
+
     /// The IP address of the client.
     pub fn host(&self) -> String {
         self.connection.connection.address().map(|address| address.to_canonical().to_string()).unwrap_or_default()
@@ -245,6 +255,16 @@ impl Session {
     pub fn renew(&mut self) -> Result<(), AccessDenied> {
         self.principal.renew(&self.connection.groups.log);
         if self.principal.has_no_rights() { self.require(Right::Read("*"), "") } else { self.principal.check_lease() }
+    }
+
+    /// Resolves when [`Session::renew`] fails.
+    pub async fn access_lost(mut self) -> AccessDenied {
+        loop {
+            sleep(ACCESS_CHECK).await;
+            if let Err(denied) = self.renew() {
+                return denied;
+            }
+        }
     }
 
     /// Checks a right. The audit log gets a refusal, with its object.
@@ -351,15 +371,16 @@ impl Session {
 
     /// Reserves memory without waiting. `None`: the principal has used up its share.
     pub fn try_memory(&self, bytes: usize) -> Option<Memory> {
-        self.connection.shared.backlog().take(&self.principal.name().into(), bytes).map(|_permit| Memory { _permit })
+        self.share.reserve(bytes)
     }
 
     /// Waits until there is memory.
     pub async fn memory(&self, bytes: usize) -> Memory {
+        let mut pauses = MEMORY_POLL;
         loop {
-            match self.try_memory(bytes) {
+            match self.try_memory(bytes.min(HEADROOM)).and_then(|_headroom| self.try_memory(bytes)) {
                 Some(memory) => return memory,
-                None => sleep(MEMORY_POLL).await,
+                None => sleep(pauses.next_pause()).await,
             }
         }
     }

@@ -1,12 +1,17 @@
 //! The state of a node that the handlers of all its ports share: its configuration and log (`Lifecycle`), its security
-//! (`Guard`), its metrics and alerts (`Monitor`), its services, the memory quotas for clients, and the detection of process
+//! (`Guard`), its metrics and alerts (`Monitor`), its services, the shares of clients, and the detection of process
 //! pauses (`Pauses`).
 use crate::{
     config::NodeConfig,
     engine::{calls::Services, registry::Registry},
     lifecycle::Lifecycle,
     monitoring::monitor::Monitor,
-    security::{access::Quota, audit::AuditQueue, guard::Guard, keys::Security},
+    security::{
+        access::{Quota, Shares},
+        audit::AuditQueue,
+        guard::Guard,
+        keys::Security,
+    },
     telemetry::{Metrics, pauses::Pauses},
 };
 use corduroy_log::{
@@ -16,11 +21,6 @@ use corduroy_log::{
 use corduroy_tls::{NodeTls, Protocol};
 use std::{sync::Arc, time::Duration};
 use tokio::net::TcpListener;
-
-/// Memory for the bodies of HTTP requests with credentials, while they arrive.
-const HTTP_BODIES: usize = 256 << 20;
-/// Bytes of memory for decoded appends, and for the data that is buffered behind them in their gRPC streams.
-const BACKLOG: usize = 1 << 30;
 
 /// Shared state of a node. Clones are cheap and refer to the same state.
 #[derive(Clone)]
@@ -33,8 +33,8 @@ struct Inner {
     services: Services,
     /// The limits of each port for clients. The ports share the memory that the limits allow.
     connection_limits: ConnectionLimits,
-    http_bodies: Quota,
-    backlog: Quota,
+    shares: Shares,
+    new_cursors: Quota,
     pauses: Pauses,
 }
 
@@ -55,12 +55,12 @@ impl Shared {
 
         Shared(Arc::new(Inner {
             connection_limits: life.config.connection_limits(),
+            shares: Shares::new(usize::try_from(life.config.client_bytes).unwrap_or(usize::MAX)),
             life,
             guard,
             monitor,
             services,
-            http_bodies: Quota::new(HTTP_BODIES),
-            backlog: Quota::new(BACKLOG),
+            new_cursors: Quota::new(usize::MAX),
             pauses: Pauses::default(),
         }))
     }
@@ -101,14 +101,13 @@ impl Shared {
             .audit(self.0.guard.audit.for_port(port))
     }
 
-    /// See [`BACKLOG`].
-    pub(crate) fn backlog(&self) -> &Quota {
-        &self.0.backlog
+    pub(crate) fn shares(&self) -> &Shares {
+        &self.0.shares
     }
 
-    /// See [`HTTP_BODIES`].
-    pub(crate) fn http_bodies(&self) -> &Quota {
-        &self.0.http_bodies
+    /// Counts the cursors that requests are creating, by consumer and partition. It has no limit.
+    pub(crate) fn new_cursors(&self) -> &Quota {
+        &self.0.new_cursors
     }
 
     /// The services of this build, and their partitions on this node.

@@ -68,6 +68,8 @@ pub struct NodeConfig {
     pub listen: Listen,
     /// Time for a clean shutdown. After that, open connections and unfinished work are dropped.
     pub shutdown_timeout: Duration,
+    /// Bytes of memory for the connections, requests and responses of all clients that have signed in.
+    pub client_bytes: u64,
     /// How the node runs its services.
     pub services: ServiceConfig,
     /// Host names that HTTP requests may use, in lower case. `localhost`, IP addresses and the name in `nodes.http` are
@@ -234,6 +236,7 @@ impl NodeConfig {
             security: Default::default(),
             listen,
             shutdown_timeout: Duration::from_secs(5),
+            client_bytes: 512 << 20,
             services: ServiceConfig::default(),
             host_names: Vec::new(),
             alert_at: 1,

@@ -30,6 +30,7 @@ impl NodeConfig {
         let timing = timing(reader);
         let services = services(reader);
         let shutdown_timeout = reader.time("shutdown_timeout", ms(10_000), ms(100)..=ms(600_000));
+        let client_bytes = reader.size("limits.clients", 512 * MIB, 192 * MIB..=64 * GIB);
         let alert_at = reader.number("dead_letters.alert_at", 1, 1..=1_000_000);
         let host_names = host_names(reader);
         let log_file = log_file(reader);
@@ -60,6 +61,7 @@ impl NodeConfig {
             security,
             listen,
             shutdown_timeout,
+            client_bytes,
             services,
             host_names,
             alert_at,

@@ -90,7 +90,7 @@ fn every_limit_and_time_can_be_set_in_file_and_environment() {
         assert!(refusal.starts_with(&format!("{key} = \"?\" (from {variable}): ")), "{refusal}");
         tested += 1;
     }
-    assert_eq!(tested, 31);
+    assert_eq!(tested, 32);
 
     let text = "[limits]\nhot_tail_total = \"1GiB\"\nindex_cache = \"64MiB\"\ncheckpoint = \"8MiB\"\n\
                 [timing]\ncheckpoint_interval = \"20s\"\n";
@@ -109,7 +109,8 @@ fn documented_defaults_of_limits_and_times_are_correct() {
         let (_dir, flags) = secured();
         let config =
             NodeConfig::load(&ConfigSources { environment, flags, ..ConfigSources::default() }).expect("valid");
-        let node = (config.services.keep, config.shutdown_timeout, config.security.anonymous_bytes);
+        let node =
+            (config.services.keep, config.shutdown_timeout, config.security.anonymous_bytes, config.client_bytes);
         format!("{:#?}", (config.log.limits, config.log.timing, node))
     };
     let actual = load(BTreeMap::new());

@@ -1,6 +1,7 @@
 //! A node in a program of its own: each setting has an effect, and mistakes are refused at the start.
 mod grpc;
 mod security;
+mod shares;
 mod tuning;
 
 use super::*;
@@ -192,7 +193,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 /// Shows the effect of some settings on a real node.
 type Effect = (&'static [&'static str], fn() -> BoxFuture<'static, ()>);
 
-const EFFECTS: [Effect; 15] = [
+const EFFECTS: [Effect; 16] = [
     (&["cluster_id", "node_id", "data", "insecure_dev", "nodes", "nodes.id", "nodes.peer"], || Box::pin(identity())),
     (&["listen.http", "listen.grpc", "listen.peer", "listen.admin", "nodes.http", "nodes.grpc", "nodes.admin"], || {
         Box::pin(addresses())
@@ -205,6 +206,7 @@ const EFFECTS: [Effect; 15] = [
     (&["idempotency.keep", "idempotency.quota"], || Box::pin(idempotency())),
     (&["dead_letters.auto_redrive", "dead_letters.alert_at"], || Box::pin(dead_letters())),
     (&["limits.state"], || Box::pin(state_limit())),
+    (&["limits.clients"], || Box::pin(shares::memory_limit())),
     (&["gateway.names"], || Box::pin(host_names())),
     (&["gateway.timeout"], || Box::pin(request_timeout())),
     (&["timing.rule_timeout"], || Box::pin(rule_timeout())),

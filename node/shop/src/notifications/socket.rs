@@ -162,8 +162,7 @@ async fn open_stream(
         Some(text) => resume(log, topic, &partitions, text).await?,
     };
 
-    let records = streams::follow(log, topic, &partitions, &position, streams::OnTrim::Fail);
-    let records = records.map_err(|error| Problem::of_read(&error, topic))?;
+    let records = orders.follow(topic, &partitions, &position, streams::OnTrim::Fail)?;
     let restore_id = log.restore_id().map_err(|error| Problem::of_read(&error, topic))?;
     Ok(NotificationStream { topic, records, filter, position, partial, restore_id, waiting: VecDeque::new() })
 }

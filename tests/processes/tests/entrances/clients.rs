@@ -196,7 +196,7 @@ impl TestNode {
             Action::Read { offset } => ("GET", format!("partitions/{FILLED}/records?from={offset}"), None),
             Action::Commit { name, offset, metadata } => (
                 "PUT",
-                format!("partitions/{FILLED}/cursors/{name}"),
+                format!("partitions/{FILLED}/cursors/{}", name.replace('/', "%2F")),
                 Some(json!({ "offset": offset, "metadata": metadata })),
             ),
             Action::DeleteCursor { name } => ("DELETE", format!("partitions/{FILLED}/cursors/{name}"), None),
@@ -361,6 +361,7 @@ fn name_of(code: Code) -> &'static str {
         10 => "MESSAGE_TOO_LARGE",
         12 => "OFFSET_METADATA_TOO_LARGE",
         17 => "INVALID_TOPIC_EXCEPTION",
+        28 => "INVALID_COMMIT_OFFSET_SIZE",
         29 => "TOPIC_AUTHORIZATION_FAILED",
         30 => "GROUP_AUTHORIZATION_FAILED",
         45 => "OUT_OF_ORDER_SEQUENCE_NUMBER",

@@ -185,7 +185,7 @@ async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: N
 
     // The Log service checks the right for each message itself. `check_late_body` would end its streams at any change of rights.
     let is_log = call.uri.path().starts_with("/corduroy.v1.Log/");
-    let body = if is_log { body } else { check_late_body(shared.guard(), &principal, body, None) };
+    let body = if is_log { body } else { check_late_body(shared.guard(), &principal, body) };
     call.extensions.insert(audit.clone());
 
     let response = next.run(Request::from_parts(call, body)).await;
@@ -224,7 +224,9 @@ async fn identify(
 
     let token = bearer_token(&call.headers);
     let principal = authenticate_token(shared.guard(), token).await;
-    let status = match principal.and_then(|principal| anonymous::sign_in(&call.extensions, principal)) {
+    let connection = call.extensions.get::<ClientConnection>().cloned().unwrap_or_default();
+    let sign_in = |principal: Principal| shared.shares().of(principal.name()).sign_in(&connection).map(|()| principal);
+    let status = match principal.and_then(sign_in) {
         Ok(principal) => return Ok((Caller::new(shared, call, method, principal), access)),
         Err(error) => Failure::not_signed_in(error).into_status(),
     };

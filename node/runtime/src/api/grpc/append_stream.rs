@@ -17,7 +17,10 @@ use super::{
     error_codes::Failure,
     log::{RoutedAppend, route_append},
 };
-use crate::api::shared::Shared;
+use crate::{
+    api::shared::Shared,
+    security::access::{QuotaPermit, Share},
+};
 use corduroy_log::{Ack, LogError};
 use corduroy_proto::v1::{self, append_stream_response::Outcome};
 use failed_targets::{FailedTargets, Target};
@@ -26,7 +29,7 @@ use std::{
     collections::HashMap,
     ops::ControlFlow,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -39,6 +42,11 @@ use tonic::{Status, Streaming};
 const QUEUE_LENGTH: usize = 1024;
 /// Answers that may wait for the connection.
 const ANSWERS: usize = 1024;
+/// Estimated bytes of an append whose answer is not sent, or of a target that has failed. And of the queue of a partition.
+const ANSWER_BYTES: usize = 1 << 10;
+const QUEUE_BYTES: usize = 4 << 10;
+/// A stream reserves memory in steps of this many bytes. The first one is for the answers that are encoded.
+const MEMORY_STEP: usize = 96 << 10;
 /// How long a stopping node keeps reading requests and refusing them, so that clients know that these were not appended.
 const REFUSAL_PERIOD: Duration = Duration::from_secs(1);
 
@@ -47,16 +55,64 @@ const ACCESS_CHECK: Duration = Duration::from_secs(1);
 
 type Answers = mpsc::Sender<Result<v1::AppendStreamResponse, Status>>;
 
-/// Answers a stream of appends until the client ends it or the node stops.
+/// Answers a stream of appends until the client ends it or the node stops. Fails if the client has used up its share of the memory.
 pub(super) fn serve(
     shared: Shared,
     caller: Caller,
     requests: Streaming<v1::AppendStreamRequest>,
-) -> BoxStream<'static, Result<v1::AppendStreamResponse, Status>> {
+) -> Result<BoxStream<'static, Result<v1::AppendStreamResponse, Status>>, Status> {
+    let memory = StreamMemory { share: caller.entrance().share(), usage: Arc::default() };
+    memory.add(MEMORY_STEP)?;
+
     let (answers, outgoing) = mpsc::channel(ANSWERS);
-    let reader = Reader { shared, caller, answers, queues: HashMap::new(), failed_targets: FailedTargets::default() };
+    let failed_targets = FailedTargets::default();
+    let reader = Reader { shared, caller, answers, queues: HashMap::new(), failed_targets, memory: memory.clone() };
     tokio::spawn(reader.run(requests));
-    ReceiverStream::new(outgoing).boxed()
+    Ok(ReceiverStream::new(outgoing).inspect(move |_| memory.remove(ANSWER_BYTES)).boxed())
+}
+
+/// Counts what a stream keeps against the share of its client, which may never take its answers.
+#[derive(Clone)]
+struct StreamMemory {
+    share: Share,
+    usage: Arc<Mutex<Usage>>,
+}
+
+#[derive(Default)]
+struct Usage {
+    bytes: usize,
+    /// [`MEMORY_STEP`] bytes each.
+    reserved: Vec<QuotaPermit>,
+}
+
+impl StreamMemory {
+    /// Fails if the bytes so far do not fit into the share.
+    fn add(&self, bytes: usize) -> Result<(), Status> {
+        let mut usage = self.usage();
+        usage.bytes += bytes;
+        while usage.reserved.len() * MEMORY_STEP < usage.bytes {
+            usage
+                .reserved
+                .push(self.share.reserve(MEMORY_STEP).ok_or_else(|| Failure::no_message_memory().into_status())?);
+        }
+        Ok(())
+    }
+
+    /// Counts bytes that are in use already. The next call of [`StreamMemory::add`] reserves them.
+    fn add_later(&self, bytes: usize) {
+        self.usage().bytes += bytes;
+    }
+
+    fn remove(&self, bytes: usize) {
+        let mut usage = self.usage();
+        usage.bytes = usage.bytes.saturating_sub(bytes);
+        let steps = usage.bytes.div_ceil(MEMORY_STEP);
+        usage.reserved.truncate(steps);
+    }
+
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Reads the requests of one stream and submits them to their partitions.
@@ -67,6 +123,7 @@ struct Reader {
     /// By topic and partition.
     queues: HashMap<String, HashMap<u32, AnswerQueue>>,
     failed_targets: FailedTargets,
+    memory: StreamMemory,
 }
 
 /// The appends to one partition that wait for their answers.
@@ -123,6 +180,12 @@ impl Reader {
 
     /// Submits or refuses the append of a request. `Break`: the stream must end.
     async fn take(&mut self, request: v1::AppendStreamRequest) -> ControlFlow<()> {
+        if let Err(status) = self.memory.add(ANSWER_BYTES) {
+            // Fails only if the client has disconnected.
+            let _ = self.answers.send(Err(status)).await;
+            return ControlFlow::Break(());
+        }
+
         let id = request.correlation_id;
         let append = request.append.unwrap_or_default();
         let target = Target { topic: append.topic.clone(), partition: append.partition };
@@ -133,7 +196,12 @@ impl Reader {
 
         match self.caller.renew().and_then(|()| route_append(&self.shared, &self.caller, append)) {
             Err(failure) => {
-                let remembered = if failure.breaks_order() { self.failed_targets.insert(target) } else { Ok(()) };
+                let remembered = if failure.breaks_order() {
+                    self.memory.add_later(ANSWER_BYTES);
+                    self.failed_targets.insert(target)
+                } else {
+                    Ok(())
+                };
                 self.refuse(id, *failure).await;
                 if let Err(full) = remembered {
                     // Targets that are not remembered would not be blocked, and order would be lost.
@@ -151,7 +219,10 @@ impl Reader {
 
     /// The queue of a partition. It is created when first used.
     fn queue(&mut self, topic: String, partition: u32) -> AnswerQueue {
-        let begin = || start_queue(self.shared.clone(), self.answers.clone());
+        let begin = || {
+            self.memory.add_later(QUEUE_BYTES);
+            start_queue(self.shared.clone(), self.answers.clone())
+        };
         self.queues.entry(topic).or_default().entry(partition).or_insert_with(begin).clone()
     }
 
@@ -177,14 +248,15 @@ impl Reader {
     }
 
     /// Submits an append to its partition. While the partition is busy no further request is read, which slows the
-    /// client down. Gives up after the append timeout.
+    /// client down. Gives up after the append timeout, or if the rights of the client change.
     async fn submit(&self, append: RoutedAppend) -> Result<BoxFuture<'static, Result<Ack, LogError>>, LogError> {
         let deadline = Instant::now() + self.shared.append_timeout();
         let RoutedAppend { partition, records, options, memory: _memory, .. } = append;
+        let has_same_rights = || self.shared.opened().is_some_and(|log| self.caller.principal.is_unchanged(log));
         loop {
             match partition.submit_with(&records, &options) {
                 Ok(answer) => return Ok(Box::pin(answer)),
-                Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline => {
+                Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline && has_same_rights() => {
                     tokio::time::sleep(retry_after).await;
                 }
                 Err(error) => return Err(error),

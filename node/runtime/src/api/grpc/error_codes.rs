@@ -146,9 +146,9 @@ impl Failure {
         Failure::plain(Code::ResourceExhausted, "TOO_MANY", message)
     }
 
-    /// The error of a large message for which there is no memory, because clients delay too many other messages.
+    /// The error of a large message for which there is no memory, because its sender has used up its share.
     pub fn no_message_memory() -> Self {
-        let message = "too many large messages on this node wait for slow clients: try again later".to_owned();
+        let message = "these credentials have used up their share of the memory for clients (limits.clients): try again later, or send fewer records at once".to_owned();
         let failure = Failure::plain(Code::ResourceExhausted, "BUSY", message);
         Failure { retry_after: Some(SHORT_DELAY), ..failure }
     }

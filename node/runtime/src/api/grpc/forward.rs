@@ -2,12 +2,15 @@
 //! balancer. The client names the target node in the metadata `corduroy-forward-to`.
 //!
 //! **Invariant**: a call goes only to the gRPC address of a member, at most once, and with the token of its client.
-use super::error_codes::Failure;
-use crate::{api::shared::Shared, security::access::Principal};
+use super::{error_codes::Failure, message_memory::last_frame};
+use crate::{
+    api::shared::Shared,
+    security::{access::Principal, authentication::RequestAudit},
+};
 use axum::{
     body::Body,
     extract::Request,
-    http::HeaderMap,
+    http::{HeaderName, HeaderValue},
     middleware::{self, Next},
     response::Response,
 };
@@ -16,7 +19,6 @@ use corduroy_log::{LogError, NodeAddress, NodeId};
 use corduroy_tls::{Addresses, ClientTls, Connector, Protocol};
 use futures::StreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
-use hyper::body::Frame;
 use std::{
     collections::HashMap,
     convert::Infallible,
@@ -38,6 +40,8 @@ const STREAM_WINDOW: u32 = 128 << 10;
 
 /// The metadata of a call that another node has passed on.
 pub(super) const FORWARDED: &str = "corduroy-forwarded";
+/// The address of its client, for the audit log.
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// The connections to other nodes.
 struct Forwarder {
@@ -80,6 +84,13 @@ impl Forwarder {
 
     async fn forward(&self, node: &NodeAddress, mut request: Request) -> Result<Response, Status> {
         request.headers_mut().insert(FORWARDED, self.shared.node().into());
+        if let Some(audit) = request.extensions().get::<RequestAudit>().cloned() {
+            audit.leave_refusal_to_other_node();
+            // The other node believes this address only if this one is among its `gateway.proxies`.
+            let client = audit.event().address.and_then(|address| HeaderValue::try_from(address.to_string()).ok());
+            request.headers_mut().extend(client.map(|client| (FORWARDED_FOR, client)));
+        }
+
         let key = (node.id, request.extensions().get().map_or("", Principal::name).to_owned());
         let channel = self.connect(node, &key).await.map_err(|error| {
             let why = format!("node {} cannot reach {}: {error}", self.shared.node(), node.grpc);
@@ -92,11 +103,16 @@ impl Forwarder {
             lost(&error)
         })?;
 
+        // A status in the headers must end the stream in the same frame. Clients treat an empty body after it as a broken stream.
+        if response.headers().contains_key(Status::GRPC_STATUS) {
+            return Ok(response.map(|_| Body::empty()));
+        }
+
         let shared = self.shared.clone();
         Ok(response.map(|body| {
             let frames = BodyStream::new(body).take_until(async move { shared.stopping().await });
             Body::new(StreamBody::new(
-                frames.map(|frame| Ok::<_, Infallible>(frame.unwrap_or_else(|error| last_frame(&error)))),
+                frames.map(|frame| Ok::<_, Infallible>(frame.unwrap_or_else(|error| last_frame(&lost(&error))))),
             ))
         }))
     }
@@ -131,11 +147,4 @@ impl Forwarder {
 /// A status without `ErrorInfo`. Clients treat it like a lost connection: the outcome of the call is unknown.
 fn lost(error: &dyn Error) -> Status {
     Status::unavailable(format!("the forwarded call has failed: {error}"))
-}
-
-fn last_frame<T>(error: &dyn Error) -> Frame<T> {
-    let mut trailers = HeaderMap::new();
-    // Cannot fail: the text is percent-encoded.
-    let _ = lost(error).add_header(&mut trailers);
-    Frame::trailers(trailers)
 }

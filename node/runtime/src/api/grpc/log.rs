@@ -1,15 +1,19 @@
 //! The gRPC service `Log`: appends, reads, subscriptions and cursors (consumer offsets stored in the log). It decodes requests,
 //! calls the partitions of this node, and encodes their answers. `api/entrance.rs` has the checks that all protocols share.
 use super::{
-    access::Caller, append_stream, convert, error_codes::Failure, lookup, message_memory::ResponseMemory, message_size,
-    subscribe,
+    access::Caller,
+    append_stream, convert,
+    error_codes::Failure,
+    lookup,
+    message_memory::{EncodedStream, ResponseMemory},
+    message_size, subscribe,
 };
 use crate::{
     api::{
         entrance::{self, CursorChange, CursorPath, History, RequestError},
         shared::Shared,
     },
-    security::access::QuotaPermit,
+    security::access::{NotSignedIn, QuotaPermit},
 };
 use corduroy_log::{AppendOptions, CLUSTER_TOPIC, Consistency, Leadership, Log, LogError, Partition};
 use corduroy_proto::v1::{
@@ -17,7 +21,10 @@ use corduroy_proto::v1::{
     cursor_call::{Action, Commit},
     log_server,
 };
-use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
+use futures::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -62,6 +69,22 @@ impl LogApi {
     fn partition(&self, caller: &Caller, topic: &str, partition: u32) -> Result<Partition, Status> {
         caller.entrance().check_read(topic).map_err(|error| self.refusal(&error))?;
         self.log()?.partition(topic, partition).map_err(|error| self.status(&error))
+    }
+
+    /// Runs a lookup in a topic as one of the few queries that its sender may have at once.
+    async fn query<T>(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        lookup: impl Future<Output = Result<T, LogError>>,
+    ) -> Result<T, Status> {
+        let share = caller.entrance().share();
+        let _slot = share.query_slot().await;
+        let found = share.in_turns(Box::pin(lookup)).await.map_err(|error| self.status(&error))?;
+
+        // The right may have ended while the call waited.
+        caller.entrance().check_read(topic).map_err(|error| self.refusal(&error))?;
+        Ok(found)
     }
 
     /// Checks that a reader's offset is still valid. Returns the id of the cluster's last restore from a backup.
@@ -138,23 +161,15 @@ pub(super) fn route_append(
 ) -> Result<RoutedAppend, Box<Failure>> {
     let failure = |error: LogError| Box::new(Failure::new(&error, shared.opened()));
     let sender = caller.name().into();
-    let bytes = decoded_bytes(&request);
-    let memory = shared.backlog().take(&sender, bytes);
+    let bytes = request.records.iter().map(entrance::decoded_bytes).sum();
+    let quota = shared.shares().memory();
+    let memory = quota.take(&sender, bytes).filter(|_| !quota.is_suspended(&sender));
     if bytes > COSTLY_BYTES && !sender.is_empty() {
-        shared.backlog().suspend(&sender, PAUSE_PER_MIB * (bytes >> 20) as u32);
+        quota.suspend(&sender, PAUSE_PER_MIB * (bytes >> 20) as u32);
     }
 
     caller.entrance().check_append(&request.topic).map_err(|error| Failure::of_request(&error, shared.opened()))?;
     find_partition(shared, caller, request, memory.ok_or_else(Failure::no_message_memory)?).map_err(failure)
-}
-
-/// Memory of a decoded request. An empty record takes 44 times its size on the wire.
-fn decoded_bytes(request: &v1::AppendRequest) -> usize {
-    request.records.iter().map(decoded_record_bytes).sum()
-}
-
-fn decoded_record_bytes(record: &v1::Record) -> usize {
-    size_of::<v1::Record>() + record.headers.capacity() * size_of::<corduroy_proto::Header>() + record.size() as usize
 }
 
 fn find_partition(
@@ -191,7 +206,7 @@ impl log_server::Log for LogApi {
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         self.log()?;
         let (caller, requests) = self.split(request)?;
-        Ok(Response::new(append_stream::serve(self.shared.clone(), caller, requests)))
+        append_stream::serve(self.shared.clone(), caller, requests).map(Response::new)
     }
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<v1::ReadResponse>, Status> {
@@ -208,7 +223,11 @@ impl log_server::Log for LogApi {
         let max_bytes = request.max_bytes.unwrap_or(DEFAULT_PAGE).min(MAX_PAGE);
         let max_records = request.max_records.unwrap_or(u32::MAX);
         let consistency = Consistency::from_wire(request.consistency, request.session_offset);
-        let page = partition.read(request.offset, max_bytes, max_records, consistency).await;
+        // Wait for other nodes first, so that a partition without a majority keeps no slot.
+        partition.offsets(consistency).await.map_err(|error| self.status(&error))?;
+        let _slot = caller.entrance().begin_read(&request.topic).await.map_err(|error| self.refusal(&error))?;
+        let read = partition.read(request.offset, max_bytes, max_records, Consistency::Stale);
+        let page = caller.entrance().share().in_turns(Box::pin(read)).await;
         let page = page.map_err(|error| self.status(&error))?;
 
         let mut records = convert::stored_records(page.records);
@@ -244,8 +263,14 @@ impl log_server::Log for LogApi {
             history(start.topic_id, start.restore_id),
         )?;
 
-        let responses = subscribe::serve(self.shared.clone(), caller, partition, start, requests, memory);
-        Ok(Response::new(responses.map_ok(move |response| v1::SubscribeResponse { restore_id, ..response }).boxed()))
+        let waiting = caller.entrance().share().begin_wait(1);
+        let waiting = waiting.ok_or_else(|| Failure::not_signed_in(NotSignedIn::OverQuota).into_status())?;
+        let subscriber = subscribe::Subscriber { caller, requests, memory, _waiting: waiting };
+        let messages = subscribe::serve(self.shared.clone(), subscriber, partition, start, restore_id);
+
+        let mut response = Response::new(stream::empty().boxed());
+        response.extensions_mut().insert(EncodedStream::new(messages));
+        Ok(response)
     }
 
     async fn commit_cursor(
@@ -305,7 +330,7 @@ impl log_server::Log for LogApi {
         let (caller, request) = self.split(request)?;
         let partition = self.partition(&caller, &request.topic, request.partition)?;
         let consistency = Consistency::from_wire(request.consistency, request.session_offset);
-        let cursors = partition.cursors(consistency).await.map_err(|error| self.status(&error))?;
+        let cursors = self.query(&caller, &request.topic, partition.cursors(consistency)).await?;
 
         let cursors = cursors.into_iter().filter(|(name, _)| *name > request.after);
         let mut cursors: Vec<v1::Cursor> = cursors.map(|(name, cursor)| cursor.to_wire(name)).collect();
@@ -319,15 +344,17 @@ impl log_server::Log for LogApi {
     ) -> Result<Response<v1::OffsetForTimeResponse>, Status> {
         let (caller, request) = self.split(request)?;
         let partition = self.partition(&caller, &request.topic, request.partition)?;
-        let found = lookup::offset_for_time(&partition, request).await;
-        Ok(Response::new(found.map_err(|error| self.status(&error))?))
+        let topic = request.topic.clone();
+        self.query(&caller, &topic, lookup::offset_for_time(&partition, request)).await.map(Response::new)
     }
 
     async fn read_key(&self, request: Request<v1::ReadKeyRequest>) -> Result<Response<v1::ReadKeyResponse>, Status> {
         let (caller, request) = self.split(request)?;
         let partition = self.partition(&caller, &request.topic, request.partition)?;
-        let page = lookup::read_key(&partition, request, self.shared.metrics()).await;
-        Ok(Response::new(page.map_err(|error| self.status(&error))?))
+        let topic = request.topic.clone();
+        self.query(&caller, &topic, lookup::read_key(&partition, request, self.shared.metrics()))
+            .await
+            .map(Response::new)
     }
 
     async fn offsets(&self, request: Request<v1::OffsetsRequest>) -> Result<Response<v1::OffsetsResponse>, Status> {

@@ -9,11 +9,10 @@
 //! When memory runs out, new messages are refused with `RESOURCE_EXHAUSTED`, and connections that have delayed a message for
 //! [`DELAY`] are closed. While there is enough memory, delays are allowed, because a consumer that pauses causes them, too.
 //!
-//! A separate quota, the *backlog*, covers a call whose handler has stopped reading its requests: the bytes that HTTP/2 may
-//! buffer for it, and the append that it has already decoded.
+//! A call whose handler has stopped reading its requests also holds memory for the bytes that HTTP/2 may buffer for it.
 //!
-//! Each principal (named client) gets only a share of the memory and of the calls. Anonymous calls have a separate pool.
-use super::{STREAM_WINDOW, error_codes::Failure};
+//! All of this counts against the principal's share of the node's memory for clients. Anonymous calls have a separate pool.
+use super::{STREAM_WINDOW, decoded_size::DecodedSize, error_codes::Failure};
 use crate::security::{
     access::{NotSignedIn, Principal, Quota, QuotaPermit},
     authentication::anonymous::{AnonymousRequest, keep_with, request_bytes},
@@ -25,10 +24,14 @@ use axum::{
     middleware::{self, Next},
 };
 use corduroy_log::world::real::ClientConnection;
+use futures::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
+use http_body_util::StreamBody;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::{
     convert::Infallible,
-    mem,
     pin::Pin,
     sync::{Arc, Mutex, PoisonError},
     task::{Context, Poll, ready},
@@ -37,22 +40,14 @@ use std::{
 use tokio::{sync::oneshot, time::timeout};
 use tonic::{Status, service::Routes};
 
-/// Memory for incomplete requests, in bytes per port.
-const REQUESTS: usize = 256 << 20;
-/// Memory for responses that are not taken, in bytes per port. A subscription that waits for its client has up to seven
-/// responses of about 512 KiB, or four if memory is scarce, so hundreds of them have enough.
-const RESPONSES: usize = 1 << 30;
-/// Memory for calls in progress, with their headers, in bytes per port. That is about 20,000 usual ones.
-const CALLS: usize = 512 << 20;
-/// Responses up to this size in bytes are not counted, and so not refused. The answers to appends are smaller: tonic
-/// sends those of a stream in pieces of 32 KiB.
-const SMALL: u64 = 40 << 10;
-/// Maximum bytes that are counted for one message. Larger requests are refused when they are decoded.
-const LARGEST: u32 = 16 << 20;
+/// Messages up to this size in bytes are covered by the memory of their call, and so are never refused.
+const SMALL: usize = 16 << 10;
+/// Maximum bytes that are counted for one request. Larger ones are refused when they are decoded.
+const LARGEST: usize = 16 << 20;
 /// How long a client may delay a message when others need the memory.
 const DELAY: Duration = Duration::from_secs(30);
 
-/// Memory for messages of all clients in one direction.
+/// The memory for all clients, as one principal uses it.
 #[derive(Clone, Debug)]
 struct MemoryPool {
     quota: Quota,
@@ -63,10 +58,10 @@ struct MemoryPool {
 
 /// Memory of one message. Free again when this is dropped.
 #[derive(Debug)]
-pub(super) struct Reservation {
+struct Reservation {
     _bytes: QuotaPermit,
-    /// Ends the task that watches the delay.
-    _in_use: oneshot::Sender<Infallible>,
+    /// Ends the task that watches the delay. `None`: the message is small, so none does.
+    _in_use: Option<oneshot::Sender<Infallible>>,
 }
 
 /// Memory for the responses of one call. The request has it in its extensions, for handlers that queue responses.
@@ -74,24 +69,54 @@ pub(super) struct Reservation {
 pub(super) struct ResponseMemory {
     pool: MemoryPool,
     connection: ClientConnection,
-    /// Memory of the responses that are encoded next.
-    queued: Arc<Mutex<Vec<Reservation>>>,
+}
+
+/// Messages from [`ResponseMemory::encode`], or the error that ends them.
+type Messages = BoxStream<'static, Result<Bytes, Status>>;
+
+/// In the extensions of a response: the messages that replace its body. The encoder of tonic would keep a buffer of the size of the
+/// largest message until the stream ends.
+#[derive(Clone)]
+pub(super) struct EncodedStream(Arc<Mutex<Option<Messages>>>);
+
+impl EncodedStream {
+    pub(super) fn new(messages: Messages) -> Self {
+        EncodedStream(Arc::new(Mutex::new(Some(messages))))
+    }
+
+    fn into_body(self) -> Option<Body> {
+        let messages = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let frames = stream::unfold(Some(messages), |messages| async move {
+            let mut messages = messages?;
+            Some(match messages.next().await.unwrap_or_else(|| Err(Status::ok(""))) {
+                Ok(data) => (Frame::data(data), Some(messages)),
+                Err(status) => (last_frame(&status), None),
+            })
+        });
+        Some(Body::new(StreamBody::new(frames.fuse().map(Ok::<_, Infallible>))))
+    }
+}
+
+/// The trailers that end a response with this status.
+pub(super) fn last_frame<T>(status: &Status) -> Frame<T> {
+    let mut trailers = HeaderMap::new();
+    // Cannot fail: the text is percent-encoded.
+    let _ = status.add_header(&mut trailers);
+    Frame::trailers(trailers)
 }
 
 /// Limits the memory of the messages of all calls.
-pub(super) fn limit(routes: Routes, backlog: &Quota) -> Routes {
-    limit_to(routes, backlog.clone(), MemoryPool::new(REQUESTS, DELAY), MemoryPool::new(RESPONSES, DELAY))
+pub(super) fn limit(routes: Routes, memory: &Quota) -> Routes {
+    limit_to(routes, MemoryPool::new(memory.clone(), DELAY))
 }
 
-fn limit_to(routes: Routes, backlog: Quota, requests: MemoryPool, responses: MemoryPool) -> Routes {
-    let calls = Quota::new(CALLS);
+fn limit_to(routes: Routes, pool: MemoryPool) -> Routes {
     let wrap = move |request: Request, next: Next| {
         let (parts, body) = request.into_parts();
-        let principal: Arc<str> = parts.extensions.get().map_or("", Principal::name).into();
-        let call = calls.take(&principal, request_bytes(&parts));
+        let pool = pool.of(&parts.extensions.get().map_or("", Principal::name).into());
+        let call = pool.quota.take(&pool.principal, request_bytes(&parts));
+        let decoded = DecodedSize::of_method(parts.uri.path());
         let mut request = Request::from_parts(parts, body);
-        let [requests, responses] = [&requests, &responses].map(|pool| pool.of(&principal));
-        let backlog = backlog.clone();
 
         async move {
             if request.extensions().get::<AnonymousRequest>().is_some() {
@@ -102,18 +127,26 @@ fn limit_to(routes: Routes, backlog: Quota, requests: MemoryPool, responses: Mem
             };
 
             let connection = request.extensions().get::<ClientConnection>().cloned().unwrap_or_default();
-            let memory = ResponseMemory { pool: responses, connection: connection.clone(), queued: Arc::default() };
+            let memory = ResponseMemory { pool: pool.clone(), connection: connection.clone() };
+            let is_append = decoded.is_some();
             request.extensions_mut().insert(memory.clone());
-            let request = request.map(|body| Body::new(RequestBody::new(body, requests, backlog, connection)));
-            next.run(request).await.map(|body| Body::new(ResponseBody { body, memory, call: Some(Arc::new(call)) }))
+            let request = request.map(|body| Body::new(RequestBody::new(body, pool, connection, decoded)));
+            let mut response = next.run(request).await;
+
+            // The answers to appends must not be refused. Their handlers have counted them.
+            let encoded = response.extensions_mut().remove().and_then(EncodedStream::into_body);
+            let memory = (encoded.is_none() && !is_append).then_some(memory);
+            response.map(|body| {
+                Body::new(ResponseBody { body: encoded.unwrap_or(body), memory, call: Some(Arc::new(call)) })
+            })
         }
     };
     routes.into_axum_router().layer(middleware::from_fn(wrap)).into()
 }
 
 impl MemoryPool {
-    fn new(size: usize, allowed_delay: Duration) -> Self {
-        MemoryPool { quota: Quota::new(size), principal: "".into(), allowed_delay }
+    fn new(quota: Quota, allowed_delay: Duration) -> Self {
+        MemoryPool { quota, principal: "".into(), allowed_delay }
     }
 
     /// The same pool, for another principal.
@@ -121,15 +154,20 @@ impl MemoryPool {
         MemoryPool { principal: principal.clone(), ..self.clone() }
     }
 
+    fn take(&self, bytes: usize) -> Result<QuotaPermit, Status> {
+        self.quota.take(&self.principal, bytes).ok_or_else(|| Failure::no_message_memory().into_status())
+    }
+
     /// Reserves memory for a message that the client of this connection can delay.
-    fn reserve(&self, bytes: u64, connection: &ClientConnection) -> Result<Reservation, Status> {
-        let bytes = u32::try_from(bytes).unwrap_or(LARGEST).min(LARGEST);
-        let permit = self.quota.take(&self.principal, bytes as usize);
-        let permit = permit.ok_or_else(|| Failure::no_message_memory().into_status())?;
+    fn reserve(&self, bytes: usize, connection: &ClientConnection) -> Result<Reservation, Status> {
+        let permit = self.take(bytes)?;
+        if bytes <= SMALL {
+            return Ok(Reservation { _bytes: permit, _in_use: None });
+        }
 
         let (in_use, dropped) = oneshot::channel();
         tokio::spawn(self.clone().watch(dropped, connection.clone()));
-        Ok(Reservation { _bytes: permit, _in_use: in_use })
+        Ok(Reservation { _bytes: permit, _in_use: Some(in_use) })
     }
 
     /// Closes the connection if its client delays a message for too long, and others need the memory.
@@ -147,19 +185,22 @@ impl MemoryPool {
 }
 
 impl ResponseMemory {
-    /// Reserves memory for a response that has to wait in a queue. `None`: it is too small to be counted.
-    pub(super) fn reserve(&self, bytes: u64) -> Result<Option<Reservation>, Status> {
-        (bytes > SMALL).then(|| self.pool.reserve(bytes, &self.connection)).transpose()
+    /// Encodes a message of an [`EncodedStream`]. Its bytes keep their memory until they are sent.
+    pub(super) fn encode(&self, message: &impl prost::Message) -> Result<Bytes, Status> {
+        let length = message.encoded_len();
+        let memory = self.pool.reserve(length, &self.connection)?;
+
+        // Before each message are a flag for compression, and its length.
+        let mut data = Vec::with_capacity(5 + length);
+        data.push(0);
+        data.extend((length as u32).to_be_bytes());
+        message.encode(&mut data).expect("a vector grows");
+        Ok(keep_with(data.into(), memory))
     }
 
     /// Whether less than half of the memory is free. Then queues have to be short, so that all calls get some.
     pub(super) fn is_scarce(&self) -> bool {
         self.pool.quota.free() < self.pool.quota.limit() / 2
-    }
-
-    /// Keeps the memory of a response that leaves the queue until its client has taken it.
-    pub(super) fn keep(&self, reservation: Option<Reservation>) {
-        self.queued.lock().unwrap_or_else(PoisonError::into_inner).extend(reservation);
     }
 }
 
@@ -174,27 +215,58 @@ struct RequestBody {
     missing: usize,
     /// Memory of the current message.
     reserved: Option<Reservation>,
-    backlog: Quota,
+    /// The length of the current message.
+    length: usize,
+    /// Memory for the buffer of the decoder. It keeps the size of the largest message until the stream ends.
+    buffer: Vec<QuotaPermit>,
+    buffer_bytes: usize,
+    /// `None`: the messages of this method have no records.
+    decoded: Option<DecodedSize>,
+    /// Memory for decoding the last complete message. Its handler reserves memory for what it keeps.
+    decoding: Option<QuotaPermit>,
     /// Memory for the HTTP/2 window: the bytes that can arrive while the handler does not read.
     window: Option<QuotaPermit>,
 }
 
 impl RequestBody {
-    fn new(body: Body, pool: MemoryPool, backlog: Quota, connection: ClientConnection) -> Self {
-        RequestBody { body, pool, connection, prefix: Vec::new(), missing: 0, reserved: None, backlog, window: None }
+    fn new(body: Body, pool: MemoryPool, connection: ClientConnection, decoded: Option<DecodedSize>) -> Self {
+        RequestBody {
+            body,
+            pool,
+            connection,
+            prefix: Vec::new(),
+            missing: 0,
+            reserved: None,
+            length: 0,
+            buffer: Vec::new(),
+            buffer_bytes: SMALL,
+            decoded,
+            decoding: None,
+            window: None,
+        }
+    }
+
+    fn hold_window(&mut self) -> Result<(), Status> {
+        if self.window.is_some() {
+            return Ok(());
+        }
+        if self.pool.quota.is_suspended(&self.pool.principal) {
+            return Err(Failure::no_message_memory().into_status());
+        }
+
+        self.window = Some(self.pool.take(STREAM_WINDOW as usize)?);
+        Ok(())
     }
 
     /// Follows the messages in the next bytes. If the last one is incomplete, reserves memory for it.
     fn receive(&mut self, mut data: &[u8]) -> Result<(), Status> {
-        let window = self.window.take().or_else(|| self.backlog.take(&self.pool.principal, STREAM_WINDOW as usize));
-        self.window = Some(window.ok_or_else(|| Failure::no_message_memory().into_status())?);
-
         while !data.is_empty() {
             let wanted = if self.missing > 0 { self.missing } else { 5 - self.prefix.len() };
             let (part, rest) = data.split_at(wanted.min(data.len()));
             data = rest;
             if self.missing > 0 {
                 self.missing -= part.len();
+                self.count_part(part)?;
                 continue;
             }
 
@@ -202,6 +274,7 @@ impl RequestBody {
             self.prefix.extend_from_slice(part);
             if let [_, a, b, c, d] = self.prefix[..] {
                 self.missing = u32::from_be_bytes([a, b, c, d]) as usize;
+                self.length = self.missing;
                 self.prefix.clear();
             }
         }
@@ -209,8 +282,29 @@ impl RequestBody {
         if self.missing == 0 {
             self.reserved = None;
         } else if self.reserved.is_none() {
-            self.reserved = Some(self.pool.reserve(self.missing as u64, &self.connection)?);
+            self.reserved = Some(self.pool.reserve(self.missing.min(LARGEST), &self.connection)?);
         }
+        Ok(())
+    }
+
+    /// Follows a part of a message. After the last part, reserves memory for decoding the message.
+    fn count_part(&mut self, part: &[u8]) -> Result<(), Status> {
+        self.decoded.iter_mut().for_each(|decoded| decoded.receive(part));
+        if self.missing > 0 {
+            return Ok(());
+        }
+
+        self.reserved = None;
+        while self.buffer_bytes < self.length {
+            self.buffer.push(self.pool.take(self.buffer_bytes)?);
+            self.buffer_bytes *= 2;
+        }
+
+        let Some(decoded) = &mut self.decoded else { return Ok(()) };
+        if decoded.bytes() > STREAM_WINDOW as usize {
+            self.decoding = Some(self.pool.take(decoded.bytes())?);
+        }
+        decoded.begin_message();
         Ok(())
     }
 }
@@ -220,11 +314,12 @@ impl HttpBody for RequestBody {
     type Error = axum::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        self.decoding = None;
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         if let Poll::Ready(Some(Ok(frame))) = &polled
             && let Some(data) = frame.data_ref()
         {
-            self.receive(data).map_err(axum::Error::new)?;
+            self.hold_window().and_then(|()| self.receive(data)).map_err(axum::Error::new)?;
         } else {
             self.window = None;
         }
@@ -244,16 +339,15 @@ impl HttpBody for RequestBody {
 /// memory until they are sent.
 struct ResponseBody {
     body: Body,
-    memory: ResponseMemory,
+    /// `None`: the messages are counted already.
+    memory: Option<ResponseMemory>,
     call: Option<Arc<QuotaPermit>>,
 }
 
 impl ResponseBody {
     fn count(&mut self, data: Bytes) -> Result<Bytes, Status> {
-        let mut memory = mem::take(&mut *self.memory.queued.lock().unwrap_or_else(PoisonError::into_inner));
-        if memory.is_empty() {
-            memory.extend(self.memory.reserve(data.len() as u64)?);
-        }
+        let memory = self.memory.as_ref().filter(|_| data.len() > SMALL);
+        let memory = memory.map(|memory| memory.pool.reserve(data.len(), &memory.connection)).transpose()?;
         Ok(keep_with(data, (memory, self.call.clone())))
     }
 }
@@ -272,10 +366,7 @@ impl HttpBody for ResponseBody {
             Ok(Err(status)) => {
                 // The status replaces the rest of the response.
                 self.body = Body::empty();
-                let mut trailers = HeaderMap::new();
-                // Cannot fail: the text is percent-encoded.
-                let _ = status.add_header(&mut trailers);
-                Frame::trailers(trailers)
+                last_frame(&status)
             }
             Err(trailers) => trailers,
         };
@@ -309,9 +400,8 @@ mod tests {
 
     #[tokio::test]
     async fn request_holds_memory_until_its_message_is_complete() {
-        let pool = MemoryPool::new(1333, LONG);
-        let new_body =
-            || RequestBody::new(Body::empty(), pool.clone(), Quota::new(64 * MIB), ClientConnection::default());
+        let pool = MemoryPool::new(Quota::new(1333), LONG);
+        let new_body = || RequestBody::new(Body::empty(), pool.clone(), ClientConnection::default(), None);
         let mut body = new_body();
         // A message of 100 bytes, an empty one, and one of 900 bytes.
         let parts: [(&[u8], usize); 6] = [
@@ -334,45 +424,69 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn idle_stream_holds_memory_for_its_largest_request() {
+        let pool = MemoryPool::new(Quota::new(10 * MIB), LONG);
+        let mut body = RequestBody::new(Body::empty(), pool.clone(), ClientConnection::default(), None);
+        for length in [MIB, 10] {
+            body.receive(&[&[0][..], &(length as u32).to_be_bytes(), &vec![0; length]].concat())
+                .expect("there is memory");
+            assert_eq!(pool.quota.held_by(""), MIB - SMALL);
+        }
+    }
+
+    #[tokio::test]
+    async fn append_of_too_many_records_is_refused_before_it_is_decoded() {
+        let receive = |message: Vec<u8>| {
+            let pool = MemoryPool::new(Quota::new(10 * MIB), LONG);
+            let decoded = DecodedSize::of_method("/corduroy.v1.Log/Append");
+            let mut body = RequestBody::new(Body::empty(), pool, ClientConnection::default(), decoded);
+            body.receive(&[&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat())
+                .map_err(|status| status.code())
+        };
+        // Empty records, and then empty topic names.
+        assert_eq!(receive([0x1a, 0].repeat(100_000)), Err(Code::ResourceExhausted));
+        assert_eq!(receive([0x0a, 0].repeat(100_000)), Ok(()));
+    }
+
+    #[tokio::test]
     async fn stream_holds_its_window_while_its_handler_does_not_read() {
         use futures::{FutureExt as _, StreamExt as _, stream};
-        let backlog = Quota::new(10 * MIB);
+        let memory = Quota::new(10 * MIB);
         let open = |principal: &str| {
             let empty_message = stream::iter([Ok::<_, Infallible>(vec![0_u8; 5])]).chain(stream::pending());
-            let pool = MemoryPool::new(MIB, LONG).of(&principal.into());
+            let pool = MemoryPool::new(memory.clone(), LONG).of(&principal.into());
             let body = Body::from_stream(empty_message);
-            Body::new(RequestBody::new(body, pool, backlog.clone(), ClientConnection::default())).into_data_stream()
+            Body::new(RequestBody::new(body, pool, ClientConnection::default(), None)).into_data_stream()
         };
         let mut stalled = open("eve");
         assert!(matches!(stalled.next().await, Some(Ok(_))));
         assert!(matches!(open("eve").next().await, Some(Err(_))), "her share has one window");
         assert!(matches!(open("ada").next().await, Some(Ok(_))));
         assert!(stalled.next().now_or_never().is_none());
-        assert_eq!(backlog.free(), 10 * MIB, "an idle stream holds nothing");
-        backlog.suspend(&"eve".into(), LONG);
+        assert_eq!(memory.free(), 10 * MIB, "an idle stream holds nothing");
+        memory.suspend(&"eve".into(), LONG);
         assert!(matches!((open("eve").next().await, open("ada").next().await), (Some(Err(_)), Some(Ok(_)))));
     }
 
     #[tokio::test]
     async fn response_holds_memory_until_its_bytes_are_dropped() {
-        let pool = MemoryPool::new(3 * MIB, LONG);
+        let pool = MemoryPool::new(Quota::new(3 * MIB), LONG);
         let connection = ClientConnection::default();
-        let memory = || ResponseMemory { pool: pool.clone(), connection: connection.clone(), queued: Arc::default() };
+        let memory = || ResponseMemory { pool: pool.clone(), connection: connection.clone() };
         let send = async |memory: ResponseMemory, bytes: usize| {
-            let mut body = ResponseBody { body: Body::from(vec![7_u8; bytes]), memory, call: None };
+            let mut body = ResponseBody { body: Body::from(vec![7_u8; bytes]), memory: Some(memory), call: None };
             let frame = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
             frame.expect("a response has a frame").expect("no error").into_data()
         };
-        let queued = memory();
-        queued.keep(queued.reserve(MIB as u64).expect("there is memory"));
-        let first = send(queued, MIB).await.expect("memory was reserved in the queue");
-        assert_eq!((first.len(), pool.quota.free()), (MIB, 2 * MIB));
+        // With its key and its length, this field has 1 MiB.
+        let first = memory().encode(&vec![7_u8; MIB - 4]).expect("there is memory");
+        assert_eq!((&first[..5], first.len(), pool.quota.free()), (&[0, 0, 16, 0, 0][..], 5 + MIB, 2 * MIB));
         assert!(!memory().is_scarce(), "half of it is free");
         let second = send(memory(), MIB).await.expect("there is memory");
         assert!(memory().is_scarce());
         let refused = send(memory(), MIB).await.expect_err("there is none").into_trailers().expect("a status");
         assert_eq!(Status::from_header_map(&refused).map(|status| status.code()), Some(Code::ResourceExhausted));
-        send(memory(), 30_000).await.expect("small responses are never refused");
+        send(memory(), SMALL).await.expect("small responses are never refused");
         drop((first, second));
         assert_eq!(pool.quota.free(), 3 * MIB);
     }
@@ -388,8 +502,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it is bound");
         let routes = Router::new().route("/", get(|| async { vec![0_u8; MIB] }));
-        let responses = MemoryPool::new(4 * MIB, Duration::from_millis(100));
-        let routes = limit_to(routes.into(), Quota::new(MIB), MemoryPool::new(MIB, LONG), responses.clone());
+        let responses = MemoryPool::new(Quota::new(4 * MIB + MIB / 8), Duration::from_millis(100));
+        let routes = limit_to(routes.into(), responses.clone());
         let server = super::super::server(LONG).add_routes(routes);
         let listener = ClientListener::new(listener, Protocol::Grpc, None);
         drop(tokio::spawn(server.serve_with_incoming(crate::api::grpc::connection::incoming(listener))));
@@ -407,7 +521,7 @@ mod tests {
         let closed = timeout(LONG, client.read_to_end(&mut Vec::new())).await;
         drop(closed.expect("closed by the server"));
         let all_free = async {
-            while responses.quota.free() < 4 * MIB {
+            while responses.quota.free() < responses.quota.limit() {
                 sleep(Duration::from_millis(1)).await;
             }
         };

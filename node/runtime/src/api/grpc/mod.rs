@@ -21,6 +21,7 @@ mod append_stream;
 mod calls;
 mod connection;
 mod convert;
+mod decoded_size;
 mod error_codes;
 mod forward;
 mod groups;
@@ -112,7 +113,7 @@ where
 
     let routes = forward::to_other_nodes(routes, &shared);
     let routes = access::check(
-        message_memory::limit(add_reflection(routes, &own.descriptors)?, shared.backlog()),
+        message_memory::limit(add_reflection(routes, &own.descriptors)?, shared.shares().memory()),
         &shared,
         own.methods,
     );
@@ -123,7 +124,7 @@ where
 pub(crate) async fn serve_operators(listener: TcpListener, shared: Shared) -> Result<(), ServeError> {
     let service = AdminServer::new(admin::AdminApi::new(shared.clone()));
     let routes = access::check(
-        message_memory::limit(add_reflection(Routes::new(service), &[])?, shared.backlog()),
+        message_memory::limit(add_reflection(Routes::new(service), &[])?, shared.shares().memory()),
         &shared,
         Vec::new(),
     );

@@ -1,13 +1,11 @@
 //! Streams a partition to a subscriber, as encoded batches or as records. The subscriber grants credit in bytes, and
 //! gets no more than that.
-use super::{
-    access::Caller,
-    convert,
-    error_codes::Failure,
-    message_memory::{Reservation, ResponseMemory},
-    message_size,
+use super::{access::Caller, convert, error_codes::Failure, message_memory::ResponseMemory, message_size};
+use crate::{
+    api::shared::Shared,
+    security::access::{QuotaPermit, Share},
 };
-use crate::api::shared::Shared;
+use bytes::Bytes;
 use corduroy_log::{LogError, Partition, PlacedBatch, Record};
 use corduroy_proto::v1::{self, subscribe_request::Message};
 use futures::{
@@ -36,48 +34,38 @@ pub(super) async fn first(requests: &mut Streaming<v1::SubscribeRequest>) -> Res
     }
 }
 
+/// The client of a subscription.
+pub(super) struct Subscriber {
+    pub(super) caller: Caller,
+    pub(super) requests: Streaming<v1::SubscribeRequest>,
+    pub(super) memory: ResponseMemory,
+    /// Counts the subscription among the waiting calls of the client.
+    pub(super) _waiting: QuotaPermit,
+}
+
 /// Streams records until the client disconnects or may not read them any more, the partition closes, or the node stops.
 pub(super) fn serve(
     shared: Shared,
-    caller: Caller,
+    client: Subscriber,
     partition: Partition,
     start: v1::SubscribeStart,
-    requests: Streaming<v1::SubscribeRequest>,
-    memory: ResponseMemory,
-) -> BoxStream<'static, Result<v1::SubscribeResponse, Status>> {
+    restore_id: u64,
+) -> BoxStream<'static, Result<Bytes, Status>> {
     let (answers, outgoing) = mpsc::channel(ANSWERS);
     let credit = 0_i64.saturating_add_unsigned(start.credit_bytes);
-    let task = SubscriptionTask { shared, caller, partition, requests, answers, credit, memory: memory.clone() };
-    tokio::spawn(task.run(start));
-
-    ReceiverStream::new(outgoing).map(move |answer| answer.map(|queued| queued.dequeue(&memory))).boxed()
+    tokio::spawn(SubscriptionTask { shared, client, partition, answers, credit }.run(start, restore_id));
+    ReceiverStream::new(outgoing).boxed()
 }
 
 /// Serves one subscription.
 struct SubscriptionTask {
     shared: Shared,
-    caller: Caller,
+    client: Subscriber,
     partition: Partition,
-    requests: Streaming<v1::SubscribeRequest>,
-    answers: mpsc::Sender<Result<QueuedResponse, Status>>,
+    answers: mpsc::Sender<Result<Bytes, Status>>,
     /// Bytes that may still be sent. Answers are not split, so one may exceed the credit. Then this is negative, and
     /// the next grants make up for it first.
     credit: i64,
-    memory: ResponseMemory,
-}
-
-/// A response that waits for the connection, with its memory.
-struct QueuedResponse {
-    response: v1::SubscribeResponse,
-    reservation: Option<Reservation>,
-}
-
-impl QueuedResponse {
-    /// Returns the response. Its memory stays reserved until the client has taken it.
-    fn dequeue(self, memory: &ResponseMemory) -> v1::SubscribeResponse {
-        memory.keep(self.reservation);
-        self.response
-    }
 }
 
 /// One answer, with its number of records for the metrics.
@@ -86,34 +74,71 @@ struct Answer {
     records: u64,
 }
 
-/// An answer with its memory.
-struct ReservedAnswer {
-    answer: Answer,
-    /// `Ok(None)`: the answer is too small to be counted. `Err`: there is no memory.
-    reservation: Result<Option<Reservation>, Status>,
+/// An answer that is ready to be sent.
+struct EncodedAnswer {
+    /// `Err`: there is no memory.
+    message: Result<Bytes, Status>,
+    used_bytes: u64,
+    records: u64,
 }
 
-impl ReservedAnswer {
-    fn new(answer: Answer, memory: &ResponseMemory) -> Self {
-        let reservation = memory.reserve(answer.response.used_bytes);
-        ReservedAnswer { answer, reservation }
+/// Reads the answers of a subscription, within the share of its client.
+struct Reader {
+    reads: BoxStream<'static, Result<Vec<Answer>, LogError>>,
+    /// The offset of the next read.
+    next: u64,
+    partition: Partition,
+    restore_id: u64,
+    share: Share,
+    memory: ResponseMemory,
+}
+
+impl Reader {
+    /// The answers one by one, so that each waits for credit separately.
+    fn into_stream(self) -> BoxStream<'static, Result<EncodedAnswer, LogError>> {
+        let reads = stream::unfold(self, |mut reader| async move {
+            // Wait without a slot. If the partition is closed, the read says so.
+            drop(reader.partition.wait_past(reader.next).await);
+            let share = reader.share.clone();
+            let _slot = share.read_slot().await;
+            let answers = share.in_turns(reader.read()).await?;
+            Some((answers, reader))
+        });
+        reads.flat_map(stream::iter).boxed()
+    }
+
+    /// The answers of the next read. Memory for all of them is reserved now. `None`: the last read has failed.
+    async fn read(&mut self) -> Option<Vec<Result<EncodedAnswer, LogError>>> {
+        Some(match self.reads.next().await? {
+            Ok(answers) => answers.into_iter().map(|answer| Ok(self.encode(answer))).collect(),
+            Err(error) => vec![Err(error)],
+        })
+    }
+
+    fn encode(&mut self, Answer { mut response, records }: Answer) -> EncodedAnswer {
+        self.next = response.next_offset;
+        response.end_offset = self.partition.applied_offset();
+        response.topic_id = self.partition.id().topic();
+        response.restore_id = self.restore_id;
+        EncodedAnswer { message: self.memory.encode(&response), used_bytes: response.used_bytes, records }
     }
 }
 
 impl SubscriptionTask {
-    async fn run(mut self, start: v1::SubscribeStart) {
+    async fn run(mut self, start: v1::SubscribeStart, restore_id: u64) {
         self.shared.metrics().subscriptions.increment(1.0);
 
         let from = start.offset;
-        let memory = self.memory.clone();
-        let outcome = if start.batches {
+        let reads = if start.batches {
             let batches = self.partition.subscribe_batches(from, ANSWER_BYTES);
-            let answers = move |batches: Vec<PlacedBatch>| encode_batches(&batches, from);
-            self.feed(batches.flat_map(move |batches| one_by_one(batches.and_then(answers), &memory))).await
+            batches.map(move |batches| encode_batches(&batches?, from)).boxed()
         } else {
-            let records = self.partition.subscribe(from, ANSWER_BYTES);
-            self.feed(records.flat_map(move |records| one_by_one(records.map(encode_records), &memory))).await
+            self.partition.subscribe(from, ANSWER_BYTES).map(|records| records.map(encode_records)).boxed()
         };
+        let partition = self.partition.clone();
+        let share = self.client.caller.entrance().share();
+        let reader = Reader { reads, next: from, partition, restore_id, share, memory: self.client.memory.clone() };
+        let outcome = self.feed(reader.into_stream()).await;
 
         if let Err(status) = outcome {
             // Fails only if the client has disconnected.
@@ -125,11 +150,11 @@ impl SubscriptionTask {
     /// Sends the answers of `source` while there is credit, until the subscription ends.
     async fn feed(
         &mut self,
-        mut source: impl Stream<Item = Result<ReservedAnswer, LogError>> + Unpin,
+        mut source: impl Stream<Item = Result<EncodedAnswer, LogError>> + Unpin,
     ) -> Result<(), Status> {
         let shared = self.shared.clone();
         let stopping = shared.stopping();
-        let caller = self.caller.clone();
+        let caller = self.client.caller.clone();
         let topic = self.partition.info().topic;
         let log = shared.log().map_err(|error| self.status(&error))?;
         let access_lost = caller.access_lost(log, &topic);
@@ -137,14 +162,14 @@ impl SubscriptionTask {
 
         loop {
             tokio::select! {
-                request = self.requests.message() => match request? {
+                request = self.client.requests.message() => match request? {
                     None => return Ok(()),
                     Some(request) => self.grant(request)?,
                 },
                 answer = source.next(), if self.credit > 0 => match answer {
                     None => return Err(self.status(&LogError::Stopped("the partition was closed".into()))),
                     Some(Err(error)) => return Err(self.status(&error)),
-                    Some(Ok(reserved)) => if self.send(reserved.answer, reserved.reservation?).await.is_err() {
+                    Some(Ok(answer)) => if self.send(answer.message?, answer.used_bytes, answer.records).await.is_err() {
                         return Ok(());
                     },
                 },
@@ -170,35 +195,20 @@ impl SubscriptionTask {
     }
 
     /// Queues an answer, and deducts its bytes from the credit. Fails only if the client has disconnected.
-    async fn send(&mut self, answer: Answer, reservation: Option<Reservation>) -> Result<(), ()> {
-        let Answer { mut response, records } = answer;
-        self.credit = self.credit.saturating_sub_unsigned(response.used_bytes);
-        response.end_offset = self.partition.applied_offset();
-        response.topic_id = self.partition.id().topic();
-        self.shared.metrics().sent(records, response.used_bytes);
+    async fn send(&mut self, message: Bytes, used_bytes: u64, records: u64) -> Result<(), ()> {
+        self.credit = self.credit.saturating_sub_unsigned(used_bytes);
+        self.shared.metrics().sent(records, used_bytes);
 
         // While memory is scarce, an answer waits until the queue is empty.
-        let places = if self.memory.is_scarce() { ANSWERS } else { 1 };
+        let places = if self.client.memory.is_scarce() { ANSWERS } else { 1 };
         let mut reserved = self.answers.reserve_many(places).await.map_err(|_| ())?;
-        reserved.next().expect("at least one was reserved").send(Ok(QueuedResponse { response, reservation }));
+        reserved.next().expect("at least one was reserved").send(Ok(message));
         Ok(())
     }
 
     fn status(&self, error: &LogError) -> Status {
         Failure::new(error, self.shared.opened()).into_status()
     }
-}
-
-/// Turns the answers of one read into a stream, so that each waits for credit separately. Memory for all of them is reserved now.
-fn one_by_one(
-    answers: Result<Vec<Answer>, LogError>,
-    memory: &ResponseMemory,
-) -> impl Stream<Item = Result<ReservedAnswer, LogError>> + use<> {
-    let answers: Vec<Result<ReservedAnswer, LogError>> = match answers {
-        Ok(answers) => answers.into_iter().map(|answer| Ok(ReservedAnswer::new(answer, memory))).collect(),
-        Err(error) => vec![Err(error)],
-    };
-    stream::iter(answers)
 }
 
 /// Encodes batches. One that is too large for a message is sent as records, from offset `from` on.

@@ -7,21 +7,22 @@
 //! ```
 //!
 //! With authentication on, this module also limits memory and connections. Until a request is authenticated, its memory counts
-//! against `limits.anonymous`, which all anonymous requests share. Then its connection and its body count against the
-//! principal's share of the port's connections and of the memory for bodies. A request over a limit is refused as `overloaded`.
+//! against `limits.anonymous`, which all anonymous requests share. Then it counts against the principal's share
+//! of the node. A request over a limit is refused as `overloaded`.
 //!
 //! **Invariant**: a request without a principal is refused, also if the console sends it within this process.
 use super::{
-    MAX_BODY, SIGN_IN,
+    SIGN_IN,
     endpoint::Access,
     origin,
     paging::escaped,
     problem::{Problem, ProblemKind},
+    share,
 };
 use crate::{
     api::shared::Shared,
     security::{
-        access::{NotSignedIn, Principal, QuotaPermit, Right},
+        access::{NotSignedIn, Principal, Right},
         audit::{self, Outcome},
         authentication::{
             self, RequestAudit,
@@ -30,7 +31,6 @@ use crate::{
     },
 };
 use axum::{
-    body::{Body, HttpBody as _},
     extract::{ConnectInfo, FromRequestParts as _, RawPathParams, Request},
     http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts},
     middleware::Next,
@@ -94,10 +94,11 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
                 authentication::authenticate_token(shared.guard(), authentication::bearer_token(&parts.headers)).await
             }
         };
-        match found.and_then(|principal| admit(shared, &parts.extensions, &body, principal)) {
-            Ok((principal, memory)) => {
+        match found.and_then(|principal| Ok((share::admit(shared, &parts, &body, &principal)?, principal))) {
+            Ok((admitted, principal)) => {
                 // A body can arrive long after its headers. Reading it fails if the sender's rights have changed meanwhile.
-                body = authentication::check_late_body(shared.guard(), &principal, body, memory);
+                body = authentication::check_late_body(shared.guard(), &principal, body);
+                parts.extensions.insert(admitted);
                 parts.extensions.insert(principal);
             }
             Err(reason) => _ = parts.extensions.insert(reason),
@@ -111,22 +112,6 @@ pub(crate) async fn authenticate(shared: &Shared, request: Request, accepts_sess
     }
     parts.extensions.insert(ReceivingNode(shared.clone()));
     Request::from_parts(parts, body)
-}
-
-/// Counts the connection against the principal's share of the port's connections, and the body against its share of the memory
-/// for bodies. Fails with `OverQuota` if either share is used up.
-fn admit(
-    shared: &Shared,
-    extensions: &Extensions,
-    body: &Body,
-    principal: Principal,
-) -> Result<(Principal, Option<QuotaPermit>), NotSignedIn> {
-    let principal = anonymous::sign_in(extensions, principal)?;
-
-    let bytes = body.size_hint().upper().map_or(MAX_BODY, |bytes| bytes.min(MAX_BODY as u64) as usize);
-    let take = || shared.http_bodies().take(&principal.name().into(), bytes).ok_or(NotSignedIn::OverQuota);
-    let memory = (bytes > 0).then(take).transpose()?;
-    Ok((principal, memory))
 }
 
 /// Sends browsers that are not signed in to the sign-in page, which leads back to the requested page.

@@ -17,11 +17,15 @@ use super::{
 use crate::{
     api::{
         entrance::{Audited, Entrance},
+        reader::{
+            follow::{self, OnTrim, RecordStream},
+            position,
+        },
         shared::Shared,
     },
     engine::calls::{CommandAnswer, CommandError, CommandOptions, QueryResult, Selection, Services, hash_of_key},
     security::{
-        access::{Principal, Right},
+        access::{NotSignedIn, Principal, Right},
         audit::Outcome,
         authentication::RequestAudit,
     },
@@ -34,7 +38,10 @@ use axum::{
 use bytes::Bytes;
 use corduroy_log::{Consistency, Log, LogError, Timestamp};
 use corduroy_proto::runtime::{Position, QueryAnswer, command_call, query_call};
-use futures::future::{self, BoxFuture};
+use futures::{
+    StreamExt as _,
+    future::{self, BoxFuture},
+};
 use std::{
     collections::BTreeMap,
     fmt,
@@ -51,6 +58,8 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 const SOURCES_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the waiting read checks the progress of the service.
 const SOURCES_POLL: Duration = Duration::from_millis(20);
+/// A list with more rows counts as a read of records, of which a sender may have only a few at once.
+const SHORT_LIST: u32 = 200;
 
 /// State that all HTTP and gRPC handlers of a node share.
 pub(crate) struct HandlerState {
@@ -446,6 +455,9 @@ impl Call {
                 return Err(Problem::malformed("limit", "expected a number from 1 to 10000"));
             }
 
+            // Each partition returns up to `limit` states.
+            let _slot = if limit > SHORT_LIST { Some(self.entrance().share().read_slot().await) } else { None };
+
             let after = after.as_str();
             let pages = partitions.map(|partition| async move {
                 let at = ServicePartition { service, partition };
@@ -456,6 +468,25 @@ impl Call {
             page.truncate(limit as usize);
             Ok(page)
         })
+    }
+
+    /// Follows partitions of a topic, within the sender's share of the node. Checks no rights.
+    pub(crate) fn follow(
+        &self,
+        topic: &str,
+        partitions: &[u32],
+        from: &position::Position,
+        on_trim: OnTrim,
+    ) -> Result<RecordStream, Problem> {
+        let share = self.entrance().share();
+        let waiting = share.begin_wait(partitions.len()).ok_or(NotSignedIn::OverQuota)?;
+        let records = follow::follow_within(Some(&share), self.log()?, topic, partitions, from, on_trim);
+        let records = records.map_err(|error| Problem::of_read(&error, topic))?;
+        Ok(records
+            .inspect(move |_| {
+                let _until_the_stream_ends = &waiting;
+            })
+            .boxed())
     }
 
     /// The offsets that a partition of a topic keeps.

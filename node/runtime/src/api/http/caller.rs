@@ -8,7 +8,11 @@ use super::{
     problem::{Problem, ProblemKind},
 };
 use crate::{
-    api::reader::page::PageQuery,
+    api::reader::{
+        follow::{OnTrim, RecordStream},
+        page::PageQuery,
+        position::Position,
+    },
     engine::calls::{Selection, Services, derived_id},
     security::access::{Principal, Right},
     service::{
@@ -348,6 +352,22 @@ impl<S> Caller<S> {
     /// `not-allowed`.
     pub fn require(&self, right: Right<'_>) -> Result<(), Problem> {
         Ok(self.call.principal().require(right)?)
+    }
+
+    /// As [`follow`](crate::streams::follow), for a stream to the sender of the request. It counts against the sender's share of
+    /// the node's memory and waiting calls. End it at [`Caller::access_lost`].
+    ///
+    /// # Errors
+    /// `not-allowed` if the sender may not read the topic, and `overloaded` if it has used up its share.
+    pub fn follow(
+        &self,
+        topic: &str,
+        partitions: &[u32],
+        from: &Position,
+        on_trim: OnTrim,
+    ) -> Result<RecordStream, Problem> {
+        self.require(Right::Read(topic))?;
+        self.call.follow(topic, partitions, from, on_trim)
     }
 
     /// Resolves when the sender of the request loses a right. A stream that needs the right should end then.

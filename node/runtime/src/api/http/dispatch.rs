@@ -3,8 +3,8 @@
 //! fallback.
 //!
 //! ```text
-//! request ─▶ path ─▶ method ─▶ host and origin ─▶ authenticate ─▶ rule ─▶ layers of the program ─▶ handler
-//!            404      405         421, 403                       401, 403
+//! request ─▶ path ─▶ method ─▶ host and origin ─▶ authenticate ─▶ share ─▶ rule ─▶ layers of the program ─▶ handler
+//!            404      405         421, 403                        503    401, 403
 //! ```
 //!
 //! **Invariant**: a handler gets only requests that the rule of its endpoint allows. Its layers also get CORS
@@ -19,6 +19,7 @@ use super::{
     origin, paths,
     problem::{Problem, ProblemKind},
     routes::Place,
+    share,
     table::{self, RouteTable},
 };
 use crate::{
@@ -212,6 +213,7 @@ impl Resource {
             };
 
             let serve = |request| access::audited(request, |request| self.admit(endpoint, access, request));
+            let serve = |request| share::within_share(shared, declared, request, serve);
             match accepts_session && *access != Access::Public {
                 true => access::offer_sign_in(request, serve).await,
                 false => serve(request).await,

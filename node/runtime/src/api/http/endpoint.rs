@@ -68,6 +68,8 @@ pub(crate) struct Declaration {
     pub(crate) is_strict: bool,
     pub(crate) has_lenient_path: bool,
     pub(crate) allows_other_origins: bool,
+    /// See [`Endpoint::without_query_slot`].
+    pub(crate) takes_no_query_slot: bool,
 }
 
 /// Who may use an endpoint.
@@ -199,6 +201,13 @@ impl<S> Endpoint<S> {
 
     pub(crate) fn access(mut self, access: Access) -> Self {
         self.declared.access = self.declared.access.and(access);
+        self
+    }
+
+    /// The handler may wait for long, and takes the slots of its sender itself. Other reads of the node run as one of the few
+    /// queries that a sender may have at once.
+    pub(crate) fn without_query_slot(mut self) -> Self {
+        self.declared.takes_no_query_slot = true;
         self
     }
 

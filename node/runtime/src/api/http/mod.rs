@@ -16,7 +16,7 @@
 //! - `endpoint` and `routes` declare routes. `table` checks that they fit together. `openapi` and `docs` describe them,
 //!   for programs and for people.
 //! - `server` accepts connections. `dispatch` takes a request to its handler. On that way, `origin` refuses requests of
-//!   other web sites, `access` checks the principal, and `failure_alerts` records failures.
+//!   other web sites, `access` checks the principal, `share` limits what it takes, and `failure_alerts` records failures.
 //! - `extract`, `paging` and `caller` are the extractors of handlers. `call` sends their commands and queries, also for
 //!   gRPC. `idempotency`, `session_token` and `consistency` handle their headers.
 //!
@@ -38,6 +38,7 @@ pub(crate) mod access;
 mod failure_alerts;
 pub(crate) mod origin;
 mod paths;
+mod share;
 
 mod caller;
 mod extract;

@@ -299,6 +299,11 @@ async fn reset(
     partitions.retain(|(_, number)| partition.is_none_or(|only| only == *number));
 
     let resets = groups.plan_reset(name, partitions, to).await?;
+    let mut places = Vec::new();
+    for new in resets.iter().filter(|reset| reset.before.is_none()) {
+        let cursor = entrance::CursorPath { topic: &new.topic, partition: new.partition, name };
+        places.push(call.entrance().reserve_cursor(cursor).await?);
+    }
     if !dry_run {
         groups.reset(name, &resets).await.map_err(|error| problem(error, name))?;
     }

@@ -104,6 +104,7 @@ async fn story(
 
     let consistency = call.consistency_without_session();
     let question = Question { key, service: service.map(str::to_owned), since, services, consistency };
+    let _slot = call.entrance().share().search_slot().await;
     let permit = SEARCHES.acquire().await;
     let mut story = Box::pin(story::find(call.services(), &question)).await;
     if story.steps.is_empty() && story.gaps.is_empty() && service.is_some() {

@@ -1,11 +1,14 @@
 //! Follows partitions of a topic as one stream of records. The records of one partition are in order.
 use super::position::Position;
-use corduroy_log::{Consistency, Log, LogError, Record, Timestamp};
+use crate::security::access::{NotSignedIn, QuotaPermit, Share};
+use corduroy_log::{Consistency, Log, LogError, Record, Subscription, Timestamp};
+use corduroy_proto::Header;
 use futures::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 /// Pause between two attempts to reach a partition that is down.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -43,11 +46,25 @@ pub fn follow(
     from: &Position,
     on_trim: OnTrim,
 ) -> Result<RecordStream, LogError> {
+    follow_within(None, log, topic, partitions, from, on_trim)
+}
+
+/// As [`follow`]. With the share of a client, the records that the stream has read count against it until they are taken. The
+/// stream ends with [`LogError::Unavailable`] if the share is used up.
+pub(crate) fn follow_within(
+    share: Option<&Share>,
+    log: &Log,
+    topic: &str,
+    partitions: &[u32],
+    from: &Position,
+    on_trim: OnTrim,
+) -> Result<RecordStream, LogError> {
     let mut streams = Vec::new();
-    for partition in partitions {
-        streams.push(match from.since(*partition) {
-            Some(time) => follow_since(log.clone(), topic.to_owned(), *partition, time, on_trim),
-            None => follow_partition(log, topic, *partition, from.next(*partition), on_trim)?,
+    for &partition in partitions {
+        let source = Source { log: log.clone(), topic: topic.into(), partition, on_trim, share: share.cloned() };
+        streams.push(match from.since(partition) {
+            Some(time) => source.follow_since(time),
+            None => source.follow(from.next(partition))?,
         });
     }
     Ok(until_error(stream::select_all(streams).boxed()))
@@ -64,19 +81,6 @@ fn until_error(records: RecordStream) -> RecordStream {
     items.fuse().boxed()
 }
 
-/// Follows a partition from a time on, once the partition is available.
-fn follow_since(log: Log, topic: String, partition: u32, time: Timestamp, on_trim: OnTrim) -> RecordStream {
-    let records = async move {
-        loop {
-            match log.offset_at(&topic, partition, time, Consistency::Linearizable).await {
-                Err(LogError::Unavailable(_) | LogError::NotLeader { .. }) => tokio::time::sleep(RETRY_PAUSE).await,
-                found => return follow_partition(&log, &topic, partition, found?.offset, on_trim),
-            }
-        }
-    };
-    stream::once(records).try_flatten().boxed()
-}
-
 /// Follows the committed records of one partition from an offset on. The stream is cancel-safe: dropping a pending
 /// `next()` loses no record. Records that were already read are returned without waiting.
 ///
@@ -89,17 +93,109 @@ pub fn follow_partition(
     from: u64,
     on_trim: OnTrim,
 ) -> Result<RecordStream, LogError> {
-    let pages = stream::try_unfold(log.subscribe(topic, partition, from)?, move |mut subscription| async move {
+    Source { log: log.clone(), topic: topic.into(), partition, on_trim, share: None }.follow(from)
+}
+
+/// A partition that is followed.
+struct Source {
+    log: Log,
+    topic: String,
+    partition: u32,
+    on_trim: OnTrim,
+    /// `None`: the node or its program reads, and not a client.
+    share: Option<Share>,
+}
+
+/// The records of one read.
+struct Page {
+    records: Vec<Record>,
+    memory: Option<QuotaPermit>,
+}
+
+/// Reads the pages of a source.
+struct Reader {
+    source: Source,
+    subscription: Subscription,
+}
+
+impl Source {
+    /// Follows the partition from a time on, once it is available.
+    fn follow_since(self, time: Timestamp) -> RecordStream {
+        let records = async move {
+            loop {
+                match self.log.offset_at(&self.topic, self.partition, time, Consistency::Linearizable).await {
+                    Err(LogError::Unavailable(_) | LogError::NotLeader { .. }) => tokio::time::sleep(RETRY_PAUSE).await,
+                    found => return self.follow(found?.offset),
+                }
+            }
+        };
+        stream::once(records).try_flatten().boxed()
+    }
+
+    fn follow(self, from: u64) -> Result<RecordStream, LogError> {
+        let partition = self.partition;
+        let reader = Reader { subscription: self.log.subscribe(&self.topic, partition, from)?, source: self };
+        let pages = stream::try_unfold(reader, |mut reader| async move {
+            let Some(share) = reader.source.share.clone() else { return Ok(Some((reader.read().await?, reader))) };
+
+            // A task of its own, because a client that pauses stops polling its stream, and must not keep a slot meanwhile.
+            let mut task = JoinSet::new();
+            task.spawn(async move { Ok(Some((share.in_turns(reader.read()).await?, reader))) });
+            task.join_next()
+                .await
+                .and_then(Result::ok)
+                .unwrap_or_else(|| Err(LogError::Stopped("the read has ended".into())))
+        });
+
+        let records_of = move |Page { records, memory }| {
+            stream::iter(records).map(move |record| {
+                let _until_the_page_is_taken = &memory;
+                Ok::<_, LogError>(PartitionRecord { partition, record })
+            })
+        };
+        Ok(pages.map_ok(records_of).try_flatten().boxed())
+    }
+}
+
+impl Reader {
+    async fn read(&mut self) -> Result<Page, LogError> {
         loop {
-            match subscription.next().await {
-                Err(LogError::Trimmed { start, .. }) if on_trim == OnTrim::Skip => subscription.skip_to(start),
-                page => return page.map(|page| Some((page, subscription))),
+            let page = match self.source.share.clone() {
+                Some(share) => self.read_within(&share).await,
+                None => self.subscription.next().await.map(|records| Page { records, memory: None }),
+            };
+            match page {
+                Err(LogError::Trimmed { start, .. }) if self.source.on_trim == OnTrim::Skip => {
+                    self.subscription.skip_to(start)
+                }
+                page => return page,
             }
         }
-    });
+    }
 
-    let with_partition = move |record: Record| Ok::<_, LogError>(PartitionRecord { partition, record });
-    Ok(pages.map_ok(move |page| stream::iter(page.into_iter().map(with_partition))).try_flatten().boxed())
+    async fn read_within(&mut self, share: &Share) -> Result<Page, LogError> {
+        let Source { log, topic, partition, .. } = &self.source;
+        let from = self.subscription.next_offset();
+        // A replica on another node sends its records unasked, so only local reads take a slot.
+        let local = log.partition(topic, *partition).ok().filter(|_| self.subscription.source_node().is_none());
+        let _slot = match local {
+            Some(replica) if replica.wait_past(from).await.is_ok() => Some(share.read_slot().await),
+            _ => None,
+        };
+
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        for placed in self.subscription.next_batches().await? {
+            // The records refer to the bytes of their batch.
+            bytes += placed.batch.bytes().len();
+            records.extend(placed.records(from).map_err(|error| LogError::Unavailable(error.to_string()))?);
+        }
+
+        let headers: usize = records.iter().map(|record| record.headers.capacity()).sum();
+        let memory = share.reserve(bytes + records.capacity() * size_of::<Record>() + headers * size_of::<Header>());
+        let memory = memory.ok_or_else(|| LogError::Unavailable(NotSignedIn::OverQuota.to_string()))?;
+        Ok(Page { records, memory: Some(memory) })
+    }
 }
 
 #[cfg(test)]

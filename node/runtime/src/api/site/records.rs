@@ -4,14 +4,16 @@
 //! sends it back with its offset, so that the node can refuse an offset that now refers to other records.
 use crate::{
     api::{
-        entrance::{AddressedRecord, AppendFailure, CurrentHistory, CursorChange, CursorPath, History, RecordPosition},
+        entrance::{
+            self, AddressedRecord, AppendFailure, CurrentHistory, CursorChange, CursorPath, History, RecordPosition,
+        },
         http::{
             Access, Call, Json, Limit, Path, Problem, Query, RawBody, Routes, delete, get, parse_json, post, put, time,
         },
         reader::page::{Page, PageQuery},
         streams::{self, NewRecordJson, RecordJson},
     },
-    security::access::Right,
+    security::access::{NotSignedIn, Right},
 };
 use axum::{
     http::StatusCode,
@@ -42,6 +44,7 @@ pub(super) fn routes() -> Routes {
         .refuses(&["offset-mismatch", "out-of-sequence", "already-appended", "fenced"]);
     let read = get(read)
         .access(Access::Topic)
+        .without_query_slot()
         .summary("Read records")
         .id("readRecords")
         .query::<ReadQuery>()
@@ -200,6 +203,9 @@ async fn append(
     }
 
     let mut records = parse_records(&body)?;
+    let bytes = records.iter().map(|addressed| entrance::decoded_bytes(&addressed.record)).sum();
+    let _memory = entrance.share().reserve(bytes).ok_or(NotSignedIn::OverQuota)?;
+
     if let Some(given) = query.partition {
         records.iter_mut().for_each(|record| record.partition = Some(given));
     }
@@ -263,8 +269,12 @@ async fn read(
         return Err(LogError::OffsetOutOfRange { partition: format!("{topic}/{partition}"), offset: from, end }.into());
     }
 
+    let slot = entrance.begin_read(topic).await?;
     let mut page = query.read(log, from..end).await?;
+    drop(slot);
+
     if page.records.is_empty() && page.next >= end && wait > 0 {
+        let _waiting = entrance.share().begin_wait(1).ok_or(NotSignedIn::OverQuota)?;
         let empty = Page { records: Vec::new(), next: page.next };
         page = tokio::select! {
             biased;
@@ -299,6 +309,7 @@ async fn first_offset(call: &Call, path: &PartitionPath, query: &ReadQuery, kept
         },
         (None, Some(at)) => {
             let time = Timestamp(time::parse("at", at)?);
+            let _slot = call.entrance().share().read_slot().await;
             let found =
                 call.log()?.offset_at(&path.topic, path.partition, time, call.consistency_without_session()).await?;
             Ok(found.offset.clamp(kept.start, kept.end.max(kept.start)))

@@ -82,8 +82,7 @@ async fn stream_topic(
     let StreamRequest { partitions, only, topic_id, position, key } =
         read_request(query, &headers, &log, &topic).await?;
     let restore_id = log.restore_id().map_err(|error| of_topic(&topic, &error))?;
-    let records = follow::follow(&log, &topic, &partitions, &position, follow::OnTrim::Skip);
-    let records = records.map_err(|error| of_topic(&topic, &error))?;
+    let records = call.follow(&topic, &partitions, &position, follow::OnTrim::Skip)?;
 
     let decoder = call.services().decoder(&topic);
     let access_lost = {

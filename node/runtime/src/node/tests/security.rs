@@ -14,7 +14,7 @@ fn provider() -> Arc<crypto::CryptoProvider> {
     Arc::new(crypto::ring::default_provider())
 }
 
-fn secured() -> (Settings, Credentials) {
+pub(super) fn secured() -> (Settings, Credentials) {
     let admin = address().to_string();
     let settings = Settings::new().with("insecure_dev", "").with("cluster_id", "").with("listen.admin", &admin);
     let file = settings.path("cluster.key");

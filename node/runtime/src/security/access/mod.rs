@@ -11,6 +11,7 @@
 //! - `principal`: the sender of a request, and its rules.
 //! - `quota`: limits each principal's share of a common resource, such as memory.
 //! - `rules`: rights, rules and roles.
+//! - `share`: the memory, threads and waiting calls that each principal gets of a node.
 //!
 //! The rules of each principal are stored as an [`AccessGrant`](corduroy_log::AccessGrant) in the cluster map, the replicated
 //! metadata of the cluster. So every node knows them.
@@ -20,14 +21,18 @@ mod lease;
 mod principal;
 mod quota;
 mod rules;
+mod share;
 
 pub use corduroy_tls::CLUSTER_KEY;
 pub(crate) use lease::AccessLease;
 pub(crate) use principal::check_new_name;
 pub use principal::{AccessDenied, Principal};
-pub(crate) use quota::{Quota, QuotaPermit};
+pub use quota::QuotaPermit;
+pub(crate) use quota::{Quota, take_turns_by_owner};
 pub(crate) use rules::Rules;
 pub use rules::{Right, consumer_of};
+pub use share::{Share, Slot};
+pub(crate) use share::{Shares, Turns};
 
 use crate::program;
 use std::time::Duration;

@@ -17,13 +17,13 @@ pub(crate) struct Quota {
 struct Holdings {
     total: usize,
     by_principal: HashMap<Arc<str>, usize>,
-    /// For each suspended principal, the time until which it gets no permits.
+    /// For each suspended principal, the time at which that ends.
     suspended: HashMap<Arc<str>, Instant>,
 }
 
-/// A part of a [`Quota`]. Free again when this is dropped.
+/// A part of a limited resource, such as the memory for clients. Free again when this is dropped.
 #[derive(Debug)]
-pub(crate) struct QuotaPermit {
+pub struct QuotaPermit {
     quota: Quota,
     principal: Arc<str>,
     amount: usize,
@@ -43,7 +43,7 @@ impl Quota {
         self.limit - self.lock().total
     }
 
-    /// Refuses new permits to a principal for this long. If it is suspended already, the suspension is extended.
+    /// Marks a principal as [suspended](Quota::is_suspended) for this long. If it is suspended already, that is extended.
     pub(crate) fn suspend(&self, principal: &Arc<str>, duration: Duration) {
         let now = Instant::now();
         let mut held = self.lock();
@@ -51,12 +51,21 @@ impl Quota {
         *held.suspended.entry(principal.clone()).or_insert(now) += duration;
     }
 
-    /// `None`: the principal would have more than its share, or is suspended.
+    /// Whether a principal has to pause, because it has used more than it had reserved.
+    pub(crate) fn is_suspended(&self, principal: &str) -> bool {
+        self.lock().suspended.get(principal).is_some_and(|until| *until > Instant::now())
+    }
+
+    /// The amount that a principal holds.
+    pub(crate) fn held_by(&self, principal: &str) -> usize {
+        self.lock().by_principal.get(principal).copied().unwrap_or(0)
+    }
+
+    /// `None`: the principal would have more than its share.
     pub(crate) fn take(&self, principal: &Arc<str>, amount: usize) -> Option<QuotaPermit> {
         let mut held = self.lock();
         let own = held.by_principal.get(principal).unwrap_or(&0) + amount;
-        let is_suspended = held.suspended.get(principal).is_some_and(|until| *until > Instant::now());
-        if is_suspended || !is_fair_share(own, held.total + amount, self.limit) {
+        if !is_fair_share(own, held.total + amount, self.limit) {
             return None;
         }
 
@@ -68,6 +77,21 @@ impl Quota {
     fn lock(&self) -> MutexGuard<'_, Holdings> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Orders items so that their owners take turns: the first item of each owner, then the second one of each, and so on. So a list
+/// that is cut to a limit has a share for each owner. Items without an owner are in the first round. Within a round the order stays.
+pub(crate) fn take_turns_by_owner<T>(items: Vec<T>, owner_of: impl Fn(&T) -> Option<&str>) -> Vec<T> {
+    let mut counts = HashMap::<&str, usize>::new();
+    let mut rounds = Vec::new();
+    for item in &items {
+        let count = owner_of(item).map(|owner| counts.entry(owner).and_modify(|count| *count += 1).or_default());
+        rounds.push(count.map_or(0, |count| *count));
+    }
+
+    let mut items = Vec::from_iter(rounds.into_iter().zip(items));
+    items.sort_by_key(|(round, _)| *round);
+    items.into_iter().map(|(_, item)| item).collect()
 }
 
 impl Drop for QuotaPermit {

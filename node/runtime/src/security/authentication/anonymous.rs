@@ -3,10 +3,9 @@
 //!
 //! All such requests share one memory limit (`limits.anonymous`), so that unauthenticated clients cannot exhaust the node. This
 //! module cannot see what a handler keeps, so it assumes that the whole body stays in memory until the request is answered.
-use crate::security::access::{NotSignedIn, Principal};
 use axum::{
     body::{Body, Bytes},
-    http::{Extensions, Version, request::Parts},
+    http::{Version, request::Parts},
 };
 use corduroy_log::world::real::{Charge, ClientConnection};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
@@ -29,13 +28,6 @@ const MAX_KEPT: usize = 4 << 20;
 pub(crate) struct AnonymousRequest {
     charge: Arc<Charge>,
     is_grpc: bool,
-}
-
-/// Assigns the connection of a request to its authenticated sender, so that it is not closed to make room for anonymous
-/// connections. Fails if the sender has used up its share of the connections.
-pub(crate) fn sign_in(extensions: &Extensions, principal: Principal) -> Result<Principal, NotSignedIn> {
-    let has_room = extensions.get::<ClientConnection>().is_none_or(|connection| connection.sign_in(principal.name()));
-    if has_room { Ok(principal) } else { Err(NotSignedIn::OverQuota) }
 }
 
 /// The error of a request for which there is no memory.

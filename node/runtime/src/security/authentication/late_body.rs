@@ -1,9 +1,6 @@
 //! Checks the sender's rights again while the body of a request arrives. The first check happens when the headers arrive.
 //! Without further checks, a client could delay the body and complete its request after its rights were revoked.
-use crate::security::{
-    access::{Principal, QuotaPermit},
-    guard::Guard,
-};
+use crate::security::{access::Principal, guard::Guard};
 use axum::body::{Body, Bytes};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::{
@@ -22,27 +19,15 @@ struct CheckedBody {
     guard: Arc<Guard>,
     principal: Principal,
     checked: Instant,
-    _memory: Option<QuotaPermit>,
 }
 
-/// Lets a body fail if the rights of its sender change while it arrives. The body holds `memory` until it is dropped.
-pub(crate) fn check_late_body(
-    guard: &Arc<Guard>,
-    principal: &Principal,
-    body: Body,
-    memory: Option<QuotaPermit>,
-) -> Body {
+/// Lets a body fail if the rights of its sender change while it arrives.
+pub(crate) fn check_late_body(guard: &Arc<Guard>, principal: &Principal, body: Body) -> Body {
     if !guard.is_on() || body.is_end_stream() {
         return body;
     }
 
-    Body::new(CheckedBody {
-        body,
-        guard: guard.clone(),
-        principal: principal.clone(),
-        checked: Instant::now(),
-        _memory: memory,
-    })
+    Body::new(CheckedBody { body, guard: guard.clone(), principal: principal.clone(), checked: Instant::now() })
 }
 
 impl HttpBody for CheckedBody {

@@ -126,6 +126,14 @@ impl RequestAudit {
         *stage = Stage::Recorded;
     }
 
+    /// Another node gets the request, and records it if it refuses it.
+    pub(crate) fn leave_refusal_to_other_node(&self) {
+        let stage = &mut self.state().stage;
+        if *stage == Stage::Checking {
+            *stage = Stage::Recorded;
+        }
+    }
+
     /// Records the outcome, if this is a change or a refusal that has no record yet. `rule`: what the sender lacks.
     pub(crate) fn finish(&self, outcome: Outcome, reason: &str, rule: Option<&str>) {
         let is_open = self.state().stage != Stage::Recorded;

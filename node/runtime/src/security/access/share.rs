@@ -1,0 +1,310 @@
+//! The share that each name (principal) has of a node. It is the same at all ports: gRPC, HTTP and Kafka.
+//!
+//! | resource | a name gets | beyond that |
+//! |---|---|---|
+//! | memory of connections, requests and responses | three quarters of what others leave | refused as busy, or it waits |
+//! | waiting calls | the same | refused as busy |
+//! | threads of the runtime | half of them | it waits for a turn |
+//! | reads of records | [`READS`] at once | it waits for a slot |
+//! | other queries | [`QUERIES`] at once, of which one searches whole logs | it waits for a slot |
+//!
+//! The memory of a read or a query is known only when it has finished. So their number is limited instead.
+//!
+//! **Invariant**: a call that waits for new records holds no turn and no slot.
+//!
+//! **Invariant**: a future that waits for a turn or holds a slot is polled whenever it is woken. Otherwise one slow client would
+//! stop the other clients with its name.
+use super::{NotSignedIn, Quota, QuotaPermit};
+use corduroy_log::world::real::ClientConnection;
+use futures::future::BoxFuture;
+use std::{
+    cell::Cell,
+    collections::HashMap,
+    future::poll_fn,
+    pin::pin,
+    sync::{Arc, Mutex, PoisonError},
+    task::{Context, Poll, ready},
+    thread::available_parallelism,
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::{JoinError, spawn_blocking},
+};
+
+/// Waiting calls of all names. A call counts once for each partition that it watches.
+const WAITS: usize = 16 << 10;
+/// Pages of records that one name reads at once.
+const READS: usize = 4;
+/// Other queries that one name runs at once. They may wait for other nodes, so there are more of them.
+const QUERIES: usize = 16;
+/// Clients without a name may be many. They get this many times the slots of a name.
+const UNNAMED_FACTOR: usize = 16;
+/// Estimated bytes of a connection, with the buffers of TLS and of its server.
+const CONNECTION_BYTES: usize = 96 << 10;
+
+thread_local! {
+    /// Whether this thread runs in a turn. A handler can call a router of its node, and must not wait for its own turn then.
+    static IS_IN_TURN: Cell<bool> = const { Cell::new(false) };
+}
+
+/// What the clients of a node share.
+#[derive(Debug)]
+pub(crate) struct Shares {
+    memory: Quota,
+    waits: Quota,
+    /// Threads that one name may use at once.
+    threads: usize,
+    by_name: Mutex<HashMap<Arc<str>, Share>>,
+}
+
+/// The share of one name. Clones refer to the same one.
+#[derive(Clone, Debug)]
+pub struct Share(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    name: Arc<str>,
+    memory: Quota,
+    waits: Quota,
+    /// `None`: the name is empty, as for all clients of a node without a cluster key. They may use all threads.
+    turns: Option<Arc<Semaphore>>,
+    reads: Arc<Semaphore>,
+    queries: Arc<Semaphore>,
+    searches: Arc<Semaphore>,
+}
+
+/// The permission to run one read or query. Free again when this is dropped.
+#[derive(Debug)]
+pub struct Slot {
+    _permit: OwnedSemaphorePermit,
+    _share: Share,
+}
+
+impl Shares {
+    /// `memory`: bytes for all names together.
+    pub(crate) fn new(memory: usize) -> Self {
+        let threads = available_parallelism().map_or(1, |processors| (processors.get() / 2).max(1));
+        Shares { memory: Quota::new(memory), waits: Quota::new(WAITS), threads, by_name: Mutex::default() }
+    }
+
+    /// The memory of all names.
+    pub(crate) fn memory(&self) -> &Quota {
+        &self.memory
+    }
+
+    pub(crate) fn of(&self, name: &str) -> Share {
+        let mut by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(share) = by_name.get(name) {
+            return share.clone();
+        }
+
+        // Forget the names that nobody uses, but only when the table would have to grow.
+        if by_name.len() == by_name.capacity() {
+            by_name.retain(|_, share| Arc::strong_count(&share.0) > 1);
+        }
+
+        let factor = if name.is_empty() { UNNAMED_FACTOR } else { 1 };
+        let share = Share(Arc::new(Inner {
+            name: name.into(),
+            memory: self.memory.clone(),
+            waits: self.waits.clone(),
+            turns: (!name.is_empty()).then(|| Arc::new(Semaphore::new(self.threads))),
+            reads: Arc::new(Semaphore::new(factor * READS)),
+            queries: Arc::new(Semaphore::new(factor * QUERIES)),
+            searches: Arc::new(Semaphore::new(factor)),
+        }));
+        by_name.insert(name.into(), share.clone());
+        share
+    }
+}
+
+impl Share {
+    /// Counts a connection for this name, so that it is not closed to make room for anonymous ones. Fails if the name has used up
+    /// its share of the port's connections, or of the memory.
+    pub(crate) fn sign_in(&self, connection: &ClientConnection) -> Result<(), NotSignedIn> {
+        if connection.is_signed_in() {
+            return Ok(());
+        }
+
+        let memory = self.reserve(CONNECTION_BYTES).ok_or(NotSignedIn::OverQuota)?;
+        if !connection.sign_in(&self.0.name) {
+            return Err(NotSignedIn::OverQuota);
+        }
+        connection.keep_while_signed_in(Box::new(memory));
+        Ok(())
+    }
+
+    /// Reserves bytes of memory. `None`: the name has used up its share.
+    pub fn reserve(&self, bytes: usize) -> Option<QuotaPermit> {
+        self.0.memory.take(&self.0.name, bytes)
+    }
+
+    /// Counts a call that waits for records in this many partitions. `None`: the name has used up its share.
+    pub fn begin_wait(&self, partitions: usize) -> Option<QuotaPermit> {
+        self.0.waits.take(&self.0.name, partitions)
+    }
+
+    /// Waits until the name may read a page of records. The records must exist already.
+    pub async fn read_slot(&self) -> Slot {
+        Slot { _permit: acquire(self.0.reads.clone()).await, _share: self.clone() }
+    }
+
+    /// Waits until the name may run a query, such as a list or a search. The query may take a [`Share::read_slot`], too.
+    pub(crate) async fn query_slot(&self) -> Slot {
+        Slot { _permit: acquire(self.0.queries.clone()).await, _share: self.clone() }
+    }
+
+    /// Waits until the name may search whole logs. A node runs only a few searches, so each name has one at most in their queue.
+    pub(crate) async fn search_slot(&self) -> Slot {
+        Slot { _permit: acquire(self.0.searches.clone()).await, _share: self.clone() }
+    }
+
+    /// Runs a future, and takes a turn for each poll of it. So it counts only while it computes, and not while it waits.
+    pub async fn in_turns<F: Future>(&self, future: F) -> F::Output {
+        let mut future = pin!(future);
+        let mut turns = self.turns();
+        poll_fn(|cx| turns.poll(cx, |cx| future.as_mut().poll(cx))).await
+    }
+
+    /// As [`Share::in_turns`], for a stream or a body.
+    pub(crate) fn turns(&self) -> Turns {
+        Turns { share: self.clone(), awaited: None }
+    }
+
+    /// Runs a long computation on a thread for blocking work, in one turn.
+    ///
+    /// # Errors
+    /// The computation has panicked.
+    pub async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+        // A task of its own: the caller may need a turn to notice that it has got this one.
+        let share = self.clone();
+        let task = tokio::spawn(async move {
+            let _turn = match &share.0.turns {
+                Some(turns) => Some(acquire(turns.clone()).await),
+                None => None,
+            };
+            spawn_blocking(work).await
+        });
+        task.await?
+    }
+}
+
+async fn acquire(semaphore: Arc<Semaphore>) -> OwnedSemaphorePermit {
+    semaphore.acquire_owned().await.expect("it is never closed")
+}
+
+/// Takes the turns of one future or stream.
+pub(crate) struct Turns {
+    share: Share,
+    /// Its place in the queue of the name.
+    awaited: Option<BoxFuture<'static, OwnedSemaphorePermit>>,
+}
+
+impl Turns {
+    /// Calls `poll` as soon as the name has a free thread.
+    pub(crate) fn poll<T>(&mut self, cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+        let Some(turns) = self.share.0.turns.as_ref().filter(|_| !IS_IN_TURN.get()) else {
+            self.awaited = None;
+            return poll(cx);
+        };
+
+        let permit = ready!(self.awaited.get_or_insert_with(|| Box::pin(acquire(turns.clone()))).as_mut().poll(cx));
+        self.awaited = None;
+
+        let _turn = Turn::begin(permit);
+        poll(cx)
+    }
+}
+
+/// Marks this thread until it is dropped, also by a panic.
+struct Turn {
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Turn {
+    fn begin(permit: OwnedSemaphorePermit) -> Self {
+        IS_IN_TURN.set(true);
+        Turn { _permit: permit }
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        IS_IN_TURN.set(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::security::access::take_turns_by_owner;
+    use futures::{FutureExt as _, future::join_all};
+    use std::future::pending;
+    use tokio::sync::oneshot;
+
+    fn with_one_thread() -> Shares {
+        Shares { threads: 1, ..Shares::new(1 << 20) }
+    }
+
+    #[tokio::test]
+    async fn computing_name_delays_only_its_own_requests() {
+        let shares = with_one_thread();
+        let (began, has_begun) = oneshot::channel();
+        let (finish, may_finish) = oneshot::channel::<()>();
+        let eve = shares.of("eve");
+        let work = move || (began.send(()), may_finish.blocking_recv());
+        let computing = tokio::spawn(async move { eve.compute(work).await.map(drop) });
+        has_begun.await.expect("it begins");
+
+        let runs = |name| shares.of(name).in_turns(async {}).now_or_never().is_some();
+        assert_eq!(["eve", "ada", ""].map(runs), [false, true, true]);
+
+        drop(finish);
+        computing.await.expect("no panic").expect("no panic");
+        assert!(runs("eve"));
+    }
+
+    #[tokio::test]
+    async fn waiting_and_nested_futures_need_no_further_turn() {
+        let eve = with_one_thread().of("eve");
+        let mut waiting = pin!(eve.in_turns(pending::<()>()));
+        assert!(waiting.as_mut().now_or_never().is_none());
+
+        assert_eq!(eve.in_turns(eve.in_turns(async { 1 })).now_or_never(), Some(1));
+        assert_eq!(eve.in_turns(eve.compute(|| 2)).await.expect("no panic"), 2);
+    }
+
+    #[tokio::test]
+    async fn each_name_has_its_own_slots_and_a_share_of_the_waits() {
+        let shares = with_one_thread();
+        let [eve, ada] = ["eve", "ada"].map(|name| shares.of(name));
+        let _reads = join_all((0..READS).map(|_| eve.read_slot())).await;
+        let _waits = eve.begin_wait(WAITS / 4 * 3).expect("her share");
+
+        let has_room = |share: &Share| (share.read_slot().now_or_never().is_some(), share.begin_wait(1).is_some());
+        assert_eq!([&shares.of("eve"), &ada].map(has_room), [(false, false), (true, true)]);
+    }
+
+    #[test]
+    fn connection_holds_memory_until_it_signs_out() {
+        let shares = with_one_thread();
+        let connection = ClientConnection::default();
+        connection.sign_out();
+
+        let most = shares.of("eve").reserve(700 << 10).expect("within her share");
+        assert_eq!(shares.of("eve").sign_in(&connection), Err(NotSignedIn::OverQuota));
+        assert_eq!(shares.of("ada").sign_in(&connection), Ok(()));
+        drop(most);
+        assert_eq!(shares.memory().held_by("ada"), CONNECTION_BYTES);
+
+        connection.sign_out();
+        assert_eq!(shares.memory().free(), 1 << 20);
+    }
+
+    #[test]
+    fn owners_take_turns_in_a_list() {
+        let items = vec!["eve/1", "eve/2", "eve/3", "first", "ada/1", "second", "ada/2"];
+        let ordered = take_turns_by_owner(items, |item| Some(item.split_once('/')?.0));
+        assert_eq!(ordered, ["eve/1", "first", "ada/1", "second", "eve/2", "ada/2", "eve/3"]);
+    }
+}
