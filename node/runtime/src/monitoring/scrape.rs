@@ -10,7 +10,7 @@ use crate::{
 use corduroy_log::{Log, Member, MemberState, telemetry::Recorder};
 use corduroy_proto::v1::{BackupState, NodeDiagnostics};
 
-/// Consumers with series of their own, at most. Clients choose the names of cursors.
+/// Consumers with series of their own, at most. Clients choose the names of cursors. The others are summed up.
 const MAX_CONSUMERS: usize = 500;
 
 /// The metrics in the Prometheus text format, with these gauges of the program.
@@ -52,7 +52,7 @@ fn report_diagnostics(NodeDiagnostics { consumers, disk, backups, detours, .. }:
     }
 
     let consumers: Vec<ConsumerLag> = consumers.into_iter().map(ConsumerLag::from).collect();
-    for consumer in Consumer::all(&consumers).into_iter().take(MAX_CONSUMERS) {
+    for consumer in limit_series(Consumer::all(&consumers)) {
         let labels = [consumer.kind, consumer.name, consumer.topic];
         to.gauge(&CONSUMER_MISSED_RECORDS, &labels).set(consumer.missed as f64);
         consumer.lag.inspect(|lag| to.gauge(&CONSUMER_LAG_RECORDS, &labels).set(*lag as f64));
@@ -66,6 +66,22 @@ fn report_diagnostics(NodeDiagnostics { consumers, disk, backups, detours, .. }:
     let last = backups.into_iter().rfind(|run| run.state() == BackupState::Complete).unwrap_or_default();
     to.gauge(&LAST_BACKUP_TIME, &[]).set(last.began as f64 / 1e6);
     to.gauge(&LAST_BACKUP_BYTES, &[]).set(last.bytes as f64);
+}
+
+/// Keeps the first [`MAX_CONSUMERS`], and sums up the others as one consumer of the kind `others`, so that alerts still see them.
+fn limit_series(mut consumers: Vec<Consumer<'_>>) -> Vec<Consumer<'_>> {
+    if consumers.len() > MAX_CONSUMERS {
+        let others = consumers.split_off(MAX_CONSUMERS);
+        consumers.push(Consumer {
+            kind: "others",
+            name: "*",
+            topic: "*",
+            lag: others.iter().filter_map(|other| other.lag).reduce(u64::saturating_add),
+            lag_seconds: others.iter().filter_map(|other| other.lag_seconds).reduce(f64::max),
+            missed: others.iter().map(|other| other.missed).fold(0, u64::saturating_add),
+        });
+    }
+    consumers
 }
 
 /// Only the partitions that this node leads are reported, so the sum over all nodes is that of the cluster.
@@ -99,4 +115,31 @@ fn missing_replicas(log: &Log) -> u32 {
     };
     // Each member has a replica of `_cluster/0`, too.
     log.members().iter().filter(is_missing).map(|member| member.partitions + 1).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use corduroy_proto::v1::ConsumerPosition;
+
+    #[test]
+    fn cursors_of_one_name_displace_no_series_of_another() {
+        let cursor = |name: String, lag: u64| {
+            let kind = "cursor".into();
+            ConsumerLag::from(ConsumerPosition {
+                kind,
+                name,
+                lag: Some(lag),
+                lag_time: Some(lag),
+                ..Default::default()
+            })
+        };
+        let mut cursors = Vec::from_iter((0..1000).map(|number| cursor(format!("eve/{number}"), 9000)));
+        cursors.extend(["ada", "ada/mail"].map(|name| cursor(name.into(), 1)));
+
+        let series = limit_series(Consumer::all(&cursors));
+        assert_eq!([series[1].name, series[3].name], ["ada", "ada/mail"]);
+        let others = &series[MAX_CONSUMERS..];
+        assert_eq!((others.len(), others[0].kind, others[0].lag), (1, "others", Some(502 * 9000)));
+    }
 }

@@ -22,7 +22,7 @@ corduroy_log::declare_metrics! {
     READ_BYTES: Counter "corduroy_read_bytes_total" [];
     /// Open gRPC subscriptions.
     SUBSCRIPTIONS: Gauge "corduroy_subscriptions" [];
-    /// Records that a `cursor`, `service`, `projection` or `webhook` has not processed. One node reports each partition. Only the 500 consumers that are furthest behind.
+    /// Records that a `cursor`, `service`, `projection` or `webhook` has not processed. One node reports each partition. Up to 500 consumers have series, with a share for each owner of cursors. The kind `others` sums up the rest.
     CONSUMER_LAG_RECORDS: Gauge "corduroy_consumer_lag_records" [kind, consumer, topic];
     /// Age of the oldest of these records.
     CONSUMER_LAG_SECONDS: Gauge "corduroy_consumer_lag_seconds" [kind, consumer, topic];

@@ -2,7 +2,10 @@
 //! projections. If the partition belongs to a service, it also reports how far that has read its *sources*, the topics that it listens
 //! to. Other consumers, such as webhooks, are reported by the node that runs them.
 use super::lock;
-use crate::engine::{calls::Services, projection::ConsumerOffset, registry::Registry};
+use crate::{
+    engine::{calls::Services, projection::ConsumerOffset, registry::Registry},
+    security::access::{consumer_of, take_turns_by_owner},
+};
 use corduroy_log::{Consistency, Log, NodeId, Offset, Partition, PartitionId, ProjectionCursor, Timestamp};
 use corduroy_proto::v1::ConsumerPosition;
 use futures::future::{BoxFuture, join_all};
@@ -79,13 +82,14 @@ impl Consumers {
         for partition in &led {
             all.extend(of_cursors(partition, &members).await);
             if all.len() > MAX_POSITIONS {
-                all.sort_by_key(|Unread { position, .. }| (position.kind == "cursor", Reverse(position.lag)));
+                all = by_priority(all);
                 omitted += all.drain(MAX_POSITIONS..).count() as u64;
             }
         }
-        all.sort_by_key(|unread| Reverse(unread.position.lag));
 
+        let mut all = by_priority(all);
         self.add_lag_times(log, &mut all).await;
+        all.sort_by_key(|unread| Reverse(unread.position.lag));
         Positions { furthest_behind: all.into_iter().map(|unread| unread.position).collect(), omitted }
     }
 
@@ -106,6 +110,12 @@ impl Consumers {
 
         *lock(&self.times) = times;
     }
+}
+
+/// Orders positions for limits on their number and on the time: cursors come last, and their owners take turns.
+fn by_priority(mut all: Vec<Unread>) -> Vec<Unread> {
+    all.sort_by_key(|Unread { position, .. }| (position.kind == "cursor", Reverse(position.lag)));
+    take_turns_by_owner(all, |Unread { position, .. }| (position.kind == "cursor").then(|| consumer_of(&position.name)))
 }
 
 fn to_position(ConsumerOffset { kind, name, topic, partition, offset }: ConsumerOffset) -> ConsumerPosition {

@@ -1,4 +1,5 @@
 //! Consumers, latencies, disks, backups and elections of the whole cluster, merged from the answers of its nodes. Pure.
+use crate::security::access::{consumer_of, take_turns_by_owner};
 use corduroy_client::ClusterStatus;
 use corduroy_log::telemetry::ElectionReason;
 use corduroy_proto::v1::{self, BackupState};
@@ -494,7 +495,8 @@ impl From<v1::ConsumerPosition> for ConsumerLag {
 }
 
 impl<'a> Consumer<'a> {
-    /// Sums up the partitions of each consumer. The one that is longest behind is the first.
+    /// Sums up the partitions of each consumer. The one that is longest behind is the first. But the owners of cursors take
+    /// turns, so that the many cursors of one name do not push other consumers off a list.
     pub fn all(positions: &'a [ConsumerLag]) -> Vec<Self> {
         let mut groups = BTreeMap::<_, Vec<&ConsumerLag>>::new();
         for read in positions {
@@ -506,7 +508,7 @@ impl<'a> Consumer<'a> {
         all.sort_by_key(|consumer| {
             Reverse((consumer.lag_seconds.map(|lag| (lag * 1e3) as u64), consumer.lag, consumer.missed))
         });
-        all
+        take_turns_by_owner(all, |consumer| (consumer.kind == "cursor").then(|| consumer_of(consumer.name)))
     }
 
     fn sum(kind: &'a str, name: &'a str, topic: &'a str, mut reads: Vec<&ConsumerLag>) -> Self {

@@ -140,7 +140,15 @@ impl Diagnostics {
             consumer.kind == "service" && (self.hold.is_some() || self.paused_services.contains(consumer.name))
         };
         let running = Consumer::all(&self.consumers).into_iter().filter(|consumer| !is_stopped(consumer));
-        running.filter_map(report_if_late).take(MAX_CONSUMERS).collect()
+        let mut late = Vec::from_iter(running.filter_map(report_if_late));
+        if late.len() > MAX_CONSUMERS {
+            let others = late.drain(MAX_CONSUMERS..).count();
+            late.push(Finding::new(
+                format!("further consumers that are behind: {others}"),
+                "`corduroy consumers` lists them",
+            ));
+        }
+        late
     }
 
     /// The disks that will be full within a week.
