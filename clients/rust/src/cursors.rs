@@ -118,7 +118,7 @@ impl Client {
     }
 
     /// Takes over a cursor and returns it with a new fence. The previous owner can no longer commit. Creates the cursor
-    /// at offset 0 if it does not exist.
+    /// at the start of the partition if it does not exist.
     ///
     /// # Errors
     /// [`Error::TooMany`]; [`Error::Invalid`] for an invalid name.

@@ -129,7 +129,7 @@ impl Partition {
     }
 
     /// Takes over a cursor, so that its previous owner can no longer commit. Returns the offset to continue from and the new fence. Creates
-    /// the cursor at offset 0 if there is none.
+    /// the cursor at the start of the partition if there is none.
     ///
     /// # Errors
     /// [`LogError::TooMany`]; [`LogError::Invalid`] for an invalid name; otherwise as [`Partition::append`].

@@ -127,7 +127,9 @@ impl Cursors {
             return verdict;
         }
 
-        let current = self.by_name.get(change.name()).cloned().unwrap_or_default();
+        // A new cursor has not missed the records that were deleted before it existed.
+        let new = || Cursor { offset: *start, ..Cursor::default() };
+        let current = self.by_name.get(change.name()).cloned().unwrap_or_else(new);
         let bytes_of_others = self.metadata_bytes.strict_sub(current.metadata.len());
         let (name, changed) = match change {
             CursorChange::Commit { name, offset, fence, metadata, .. } => {

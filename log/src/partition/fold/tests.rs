@@ -487,6 +487,22 @@ fn cursor_is_changed_only_with_current_fence() {
 }
 
 #[test]
+fn acquired_cursor_begins_at_the_start_of_its_partition() {
+    let mut log = Log::new();
+    log.append(7, "k", Conditions::default(), 5).unwrap();
+    let acquire = |name: &str| CursorChange::Acquire { name: name.into(), stamp: None };
+    log.change(acquire("old"));
+    log.change(CursorChange::Trim { offset: 6, keys_below: 6 });
+
+    for mut log in [log.restarted(), log] {
+        for (name, offset) in [("old", 0), ("new", 6)] {
+            log.change(acquire(name));
+            assert_eq!(log.fold.cursor(name).map(|cursor| cursor.offset), Some(offset), "{name}");
+        }
+    }
+}
+
+#[test]
 fn metadata_of_all_cursors_is_limited_until_some_is_freed() {
     let fits = |log: &mut Log, name: &str, bytes: usize| {
         let commit =
