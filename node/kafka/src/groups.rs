@@ -159,7 +159,7 @@ pub(crate) async fn join(cx: &Context, issued: &mut Option<String>, request: Joi
         // Copy the bytes: a slice would keep the buffer of the whole request alive at the coordinator.
         protocols: protocols
             .into_iter()
-            .map(|NamedBytes { name, bytes }| Protocol { name, metadata: bytes.to_vec().into() })
+            .map(|NamedBytes { name, bytes }| Protocol { name, metadata: bytes.to_vec().into(), repeated_bytes: 0 })
             .collect(),
         join_id: rand::random(),
         ..sender(id.clone(), instance)

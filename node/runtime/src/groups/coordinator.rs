@@ -4,7 +4,7 @@
 //! a lower fence than it has seen, so a former owner cannot overwrite the offset.
 #[cfg(feature = "kafka")]
 use super::classic;
-use super::native;
+use super::{native, packing::pack};
 use crate::security::access::consumer_of;
 use corduroy_log::{Timestamp, world::real::is_fair_share};
 use corduroy_proto::groups::{
@@ -20,6 +20,8 @@ use std::{
 };
 
 const MAX_MEMBERS: usize = 1000;
+/// A group may be this many times as large in memory as its limit when it is packed.
+const UNPACKED_FACTOR: usize = 8;
 /// Bytes of all groups together. The groups of one consumer may have a [share](is_fair_share).
 pub(super) const TOTAL_BYTES: usize = 64 << 20;
 /// A group counts in whole multiples of this, so there are at most 16,384.
@@ -115,7 +117,7 @@ pub(super) struct Coordinator {
     entries: BTreeMap<String, Entry>,
     /// The groups that must be stored before the next answer is sent.
     changed: BTreeSet<String>,
-    /// Largest encoded size to which a member can make a group grow.
+    /// Largest packed size to which a member can make a group grow.
     max_bytes: usize,
 }
 
@@ -182,7 +184,12 @@ impl Coordinator {
     }
 
     fn check_growth(&self, old: &Entry, new: &Group) -> Result<(), Verdict> {
-        if new.members.len() > MAX_MEMBERS || new.encoded_len() > self.max_bytes.max(old.group.encoded_len()) {
+        let packed_bytes = |group: &Group| pack(group.clone()).encoded_len();
+        let exceeds = |limit: usize, size: &dyn Fn(&Group) -> usize| size(new) > limit && size(new) > size(&old.group);
+        if new.members.len() > MAX_MEMBERS
+            || exceeds(UNPACKED_FACTOR * self.max_bytes, &Group::encoded_len)
+            || exceeds(self.max_bytes, &packed_bytes)
+        {
             return Err(Verdict::GroupTooLarge);
         }
 

@@ -8,7 +8,7 @@
 //! - `coordinator` has the groups and the sessions of their members. It is pure, and so are its protocols: in `native` it assigns the
 //!   partitions, and in Kafka's `classic` one a member does.
 //! - `call_ids` makes a call that is repeated take effect once.
-//! - `task` runs the coordinator on the leader, and stores its changes.
+//! - `task` runs the coordinator on the leader, and stores its changes. `packing` makes a group small for that.
 //! - `offsets` reads, resets and deletes the cursors of a group.
 //!
 //! **Invariant**: a change is stored before it is answered. Only the times of heartbeats are not stored. So a new coordinator goes
@@ -24,6 +24,7 @@ mod classic;
 mod coordinator;
 mod native;
 mod offsets;
+mod packing;
 mod task;
 
 #[cfg(test)]
@@ -180,7 +181,9 @@ impl Groups {
                     .await
                     .unwrap_or(Err(AttemptError::Timeout))
                 {
-                    Ok(answer) if answer.verdict == Verdict::Ok as i32 => return Ok(answer),
+                    Ok(answer) if answer.verdict == Verdict::Ok as i32 => {
+                        return Ok(GroupAnswer { group: answer.group.map(packing::unpack), ..answer });
+                    }
                     Ok(answer) => return Err(GroupError::Refused(answer.verdict())),
                     Err(why) if began.elapsed() >= CALL_TIMEOUT => {
                         return Err(LogError::Unavailable(format!("the coordinator of groups: {why}")).into());

@@ -1,6 +1,6 @@
 //! Runs the coordinator of consumer groups while this node leads `_groups/0`, and stores its changes there.
 //!
-//! Each record is a whole group. When most of them are outdated, all groups are appended again, and the records before are trimmed.
+//! Each record is a whole group, packed. When most of them are outdated, all groups are appended again, and the records before are trimmed.
 //!
 //! **Invariant**: each append is conditional on the end offset that this coordinator knows, so an outdated coordinator cannot write.
 //! After any error, the groups are loaded again.
@@ -8,12 +8,13 @@ use super::{
     AttemptError, Envelope, Groups, TOPIC,
     call_ids::AnsweredCalls,
     coordinator::{Coordinator, Now},
+    packing::{pack, unpack},
 };
 use corduroy_log::{
     Consistency, LogError, NewRecord, Offset, Partition, Term, Timestamp,
     world::{self, Instant},
 };
-use corduroy_proto::groups::{Group, GroupAnswer};
+use corduroy_proto::groups::{Group, GroupAnswer, GroupCall};
 use futures::future::join;
 use prost::Message as _;
 use std::{collections::BTreeMap, ops::Range, sync::atomic::Ordering, time::Duration};
@@ -134,7 +135,7 @@ impl Running {
             term,
             // Members may grow a group to half a record. The other half is reserved for the handovers of partitions that are added
             // when a member expires.
-            coordinator: Coordinator::new(groups, record_bytes as usize / 2),
+            coordinator: Coordinator::new(groups.into_iter().map(unpack), record_bytes as usize / 2),
             end,
             stored_bytes,
             record_bytes,
@@ -154,9 +155,13 @@ impl Running {
         self.uptime += std::mem::replace(&mut self.last_round, Instant::now()).elapsed().min(LONGEST_ROUND);
         let now = Now { uptime: self.uptime, log_time };
 
+        let mut execute = |call: &GroupCall| {
+            let answer = self.coordinator.handle(call, now);
+            GroupAnswer { group: answer.group.map(pack), ..answer }
+        };
         let answer = |Envelope { call, .. }: &Envelope| match call.id {
-            Some(id) => answered.answer(id, self.term, || self.coordinator.handle(call, now)),
-            None => Ok(self.coordinator.handle(call, now)),
+            Some(id) => answered.answer(id, self.term, || execute(call)),
+            None => Ok(execute(call)),
         };
         let answers = calls.iter().map(answer).collect();
 
@@ -185,7 +190,7 @@ impl Running {
             while bytes < self.record_bytes
                 && let Some(name) = names.pop_first()
             {
-                let group = self.coordinator.group(&name);
+                let group = self.coordinator.group(&name).cloned().map(pack);
                 let record =
                     group.map_or_else(NewRecord::null, |group| NewRecord::new(group.encode_to_vec())).with_key(name);
                 bytes += record.size() + RECORD_OVERHEAD;

@@ -11,8 +11,8 @@ use corduroy_log::{
     world,
 };
 use corduroy_proto::groups::{
-    Assignment, ClassicAssignment, ClassicJoin, ClassicSync, FenceRequest, HeartbeatRequest, HeartbeatResponse, Member,
-    Protocol, Subscription,
+    Assignment, ClassicAssignment, ClassicGroup, ClassicJoin, ClassicSync, FenceRequest, HeartbeatRequest,
+    HeartbeatResponse, Member, Protocol, Subscription,
 };
 use futures::future::{join, join_all};
 use rand::{Rng as _, SeedableRng as _, seq::IndexedRandom as _};
@@ -174,6 +174,42 @@ fn refused_member_leaves_the_group_unchanged() {
         assert_eq!(bench.send(&member(2, &[(2, 9000)]), -1, action).verdict(), verdict);
     }
     assert!(bench.coordinator.take_changed().is_empty());
+}
+
+/// A Kafka member with two assignors, and 200 topics whose names have 38 bytes. Its metadata ends with something of its own.
+fn member_with_many_topics(id: usize) -> Member {
+    let topics = Vec::from_iter((0..200).map(|number| format!("{number:038}")));
+    let metadata = format!("{}{id}", topics.join("--"));
+    let protocol = |name: &str| Protocol { name: name.into(), metadata: metadata.clone().into(), repeated_bytes: 0 };
+    Member {
+        protocols: vec![protocol("range"), protocol("cooperative-sticky")],
+        subscriptions: topics.into_iter().map(|topic| Subscription { topic, ..Subscription::default() }).collect(),
+        ..member(id, &[])
+    }
+}
+
+#[test]
+fn group_holds_150_kafka_members_with_200_topics_but_not_180() {
+    const LIMIT: usize = 512 << 10;
+    for (count, verdict) in [(150, Verdict::Wait), (180, Verdict::GroupTooLarge)] {
+        let classic = ClassicGroup { protocol_type: "consumer".into(), ..ClassicGroup::default() };
+        let members = (1..count).map(member_with_many_topics).collect();
+        let group = Group { name: "g".into(), classic: Some(classic), members, ..Group::default() };
+        let mut bench = Bench { coordinator: Coordinator::new([group], LIMIT), ..Bench::new() };
+
+        assert_eq!(bench.send(&member_with_many_topics(0), 0, join_request(true)).verdict(), verdict);
+        assert!(packing::pack(bench.coordinator.group("g").unwrap().clone()).encoded_len() < LIMIT / 8);
+    }
+}
+
+#[test]
+fn packed_group_is_unpacked_unchanged() {
+    let [first, second, last] = [1, 2, 3].map(member_with_many_topics);
+    let others = [member(4, &[(1, 4)]), member(5, &[(1, 4)]), member(6, &[]), member(7, &[])];
+    let group = Group { members: [&[first, second][..], &others, &[last]].concat(), ..Group::default() };
+
+    let stored = packing::pack(group.clone()).encode_to_vec();
+    assert_eq!(packing::unpack(Group::decode(&stored[..]).unwrap()), group);
 }
 
 #[test]
