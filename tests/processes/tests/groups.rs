@@ -91,6 +91,15 @@ async fn command_line_reads_resets_and_deletes(cluster: &Cluster, client: &Clien
     }
     member.close().await.unwrap();
     assert!(run("groups list").unwrap().contains("mailer/c"));
+    for partition in 0..PARTITIONS {
+        assert!(run("groups describe mailer/c").unwrap().contains(TOPIC));
+        client.delete_cursor(TOPIC, partition, "mailer/c").await.unwrap();
+    }
+    assert!(!run("groups describe mailer/c").unwrap().contains(TOPIC), "it has no subscriber and no cursor there");
+    assert!(run("groups reset mailer/c --to end").unwrap_err().contains("has no offsets"));
+    run("groups reset mailer/c --to end --topic order/1").unwrap();
+    let described: Value = serde_json::from_str(&run("groups describe mailer/c").unwrap()).unwrap();
+    assert_eq!((&described["lag"], &described["maxLag"]), (&0.into(), &500.into()));
     run("groups delete mailer/c --yes").unwrap();
     assert!(
         !run("groups list").unwrap().contains("mailer/c") && !run("cursors list order").unwrap().contains("mailer/c")

@@ -25,8 +25,9 @@ Examples:
   corduroy consumers                     the one that is longest behind is the first
   corduroy consumers mailer              each partition of this consumer
 
-JSON: {\"consumers\":[{\"kind\",\"name\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\",\"lagSeconds\",\"missed\"}],\"omitted\",\"leaderless\",\
-\"silentNodes\"}. partition is that of a service, and null for other kinds; source is that of the topic. A lag is null if it is unknown.")]
+JSON: {\"consumers\":[{\"kind\",\"name\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\",\"maxLag\",\"lagSeconds\",\"missed\"}],\"omitted\",\"leaderless\",\
+\"silentNodes\"}. partition is that of a service, and null for other kinds; source is that of the topic. A lag is null if it is unknown. \
+Where a group has no committed offset, lag counts the records since it subscribed, and maxLag all records.")]
 pub(super) struct ConsumersArgs {
     /// Name of a consumer.
     name: Option<String>,
@@ -197,9 +198,9 @@ fn consumers_table(consumers: &[ConsumerLag]) -> String {
     table(&["consumer", "kind", "reads", "lag", "behind", "missed"], rows)
 }
 
-fn consumer_row(Consumer { kind, name, topic, lag, lag_seconds, missed }: Consumer<'_>) -> Vec<String> {
+fn consumer_row(Consumer { kind, name, topic, lag, max_lag, lag_seconds, missed }: Consumer<'_>) -> Vec<String> {
     let behind = or_unknown(lag_seconds.map(show_seconds));
-    vec![name.into(), kind.into(), topic.into(), or_unknown(lag), behind, missed.to_string()]
+    vec![name.into(), kind.into(), topic.into(), lag_cell(lag, max_lag), behind, missed.to_string()]
 }
 
 fn partitions_table(consumers: &[ConsumerLag]) -> String {
@@ -207,10 +208,17 @@ fn partitions_table(consumers: &[ConsumerLag]) -> String {
 }
 
 fn partition_row(consumer: &ConsumerLag) -> Vec<String> {
-    let ConsumerLag { name, partition, topic, source, offset, lag, lag_seconds, missed, .. } = consumer;
+    let ConsumerLag { name, partition, topic, source, offset, lag, max_lag, lag_seconds, missed, .. } = consumer;
     let name = partition.map_or_else(|| name.clone(), |partition| format!("{name}/{partition}"));
     let behind = or_unknown(lag_seconds.map(show_seconds));
-    vec![name, format!("{topic}/{source}"), offset.to_string(), or_unknown(*lag), behind, missed.to_string()]
+    vec![name, format!("{topic}/{source}"), offset.to_string(), lag_cell(*lag, *max_lag), behind, missed.to_string()]
+}
+
+fn lag_cell(lag: Option<u64>, max_lag: Option<u64>) -> String {
+    match max_lag {
+        Some(_) => format!("{} (uncommitted)", corduroy_runtime::groups::show_lag(lag, max_lag)),
+        None => or_unknown(lag),
+    }
 }
 
 pub(super) fn latency(args: &LatencyArgs, format: Option<Format>) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ use crate::{
     request::{self, HttpArgs, Request, cell, table},
     time_argument::parse_time,
 };
+use corduroy_runtime::groups::show_lag;
 use serde_json::{Value, json};
 use std::time::SystemTime;
 
@@ -24,9 +25,10 @@ Examples:
   corduroy groups reset mailer --to @-1h --dry-run
   corduroy groups reset mailer --to 1200 --topic orders/3
 
-JSON of `describe`: {\"name\",\"state\",\"protocol\",\"lag\",\"members\":[{\"id\",\"client\",\"host\",\"partitions\"}],\
-\"partitions\":[{\"topic\",\"partition\",\"member\",\"offset\",\"end\",\"lag\",\"missed\"}]}. missed counts the records that were deleted \
-before the group read them. end, lag and missed are null if a partition does not answer.")]
+JSON of `describe`: {\"name\",\"state\",\"protocol\",\"lag\",\"maxLag\",\"members\":[{\"id\",\"client\",\"host\",\"partitions\"}],\
+\"partitions\":[{\"topic\",\"partition\",\"member\",\"offset\",\"end\",\"lag\",\"maxLag\",\"missed\"}]}. missed counts the records that were deleted \
+before the group read them. end, lag and missed are null if a partition does not answer. Without a committed offset, lag counts the \
+records since the group subscribed, and maxLag all records.")]
 pub(super) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -102,11 +104,27 @@ fn delete_consequence(group: &Value) -> String {
 }
 
 fn describe(group: &Value) -> String {
-    let [name, state, protocol, lag] = ["name", "state", "protocol", "lag"].map(|field| cell(&group[field]));
+    let [name, state, protocol] = ["name", "state", "protocol"].map(|field| cell(&group[field]));
+    let lag = lag_of(group);
     let mut parts = vec![format!("group {name} ({protocol}) is {state}; lag: {lag}")];
     if state != "empty" {
         parts.push(table(&["id", "client", "host", "partitions"], &group["members"]));
     }
-    parts.push(table(&["topic", "partition", "member", "offset", "end", "lag", "missed"], &group["partitions"]));
+
+    let mut partitions = group["partitions"].clone();
+    for partition in partitions.as_array_mut().into_iter().flatten() {
+        partition["lag"] = lag_of(partition).into();
+    }
+    parts.push(table(&["topic", "partition", "member", "offset", "end", "lag", "missed"], &partitions));
+    if !group["maxLag"].is_null() {
+        parts.push(
+            "without a committed offset, the lag is from the records since the group subscribed to all records".into(),
+        );
+    }
     parts.join("\n\n")
+}
+
+/// The lag of a group or of one of its partitions, as text.
+fn lag_of(json: &Value) -> String {
+    show_lag(json["lag"].as_u64(), json["maxLag"].as_u64())
 }

@@ -4,11 +4,11 @@
 //! a lower fence than it has seen, so a former owner cannot overwrite the offset.
 #[cfg(feature = "kafka")]
 use super::classic;
-use super::{native, packing::pack};
+use super::{lag, native, packing::pack};
 use crate::security::access::consumer_of;
 use corduroy_log::{Timestamp, world::real::is_fair_share};
 use corduroy_proto::groups::{
-    FenceRequest, Group, GroupAnswer, GroupCall, GroupSummary, Member, Verdict, group_call::Action,
+    FenceRequest, ForgetRequest, Group, GroupAnswer, GroupCall, GroupSummary, Member, Verdict, group_call::Action,
 };
 use prost::Message as _;
 use std::{
@@ -28,6 +28,8 @@ pub(super) const TOTAL_BYTES: usize = 64 << 20;
 const UNIT_BYTES: usize = 4 << 10;
 /// A page of the list ends after this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
+/// A topic is not forgotten for this long after a commit or a reset has named it: its cursor may be on the way.
+const COMMIT_TIME: Duration = Duration::from_secs(60);
 
 /// The time of a step.
 #[derive(Clone, Copy, Debug, Default)]
@@ -99,6 +101,13 @@ impl Draft<'_> {
         self.raise_fence(request.above);
         Ok(self.answer(Vec::new()))
     }
+
+    /// The group after the step. `None`: it has not changed.
+    fn into_changed(self) -> Option<Group> {
+        let Cow::Owned(mut group) = self.group else { return None };
+        lag::update_subscribed(&mut group, self.now.log_time);
+        Some(group)
+    }
 }
 
 /// A group, and its state that is not stored. All times are [`Now::uptime`], so a new coordinator gives each member a whole timeout.
@@ -109,6 +118,8 @@ struct Entry {
     bytes: usize,
     /// The last call of each member.
     seen_at: BTreeMap<String, Duration>,
+    /// The last commit or reset in each topic.
+    committed_at: BTreeMap<String, Duration>,
     phase_began: Duration,
 }
 
@@ -152,6 +163,10 @@ impl Coordinator {
             }
             Some(Action::List(_)) => Ok(GroupAnswer { list: self.list(&call.group), ..GroupAnswer::default() }),
             Some(Action::Remove(fence)) => self.remove(&call.group, *fence),
+            Some(Action::Forget(request)) => {
+                self.forget(&call.group, request, now);
+                Ok(GroupAnswer::default())
+            }
             _ => self.step(call, now),
         };
 
@@ -176,11 +191,37 @@ impl Coordinator {
             _ => Err(Verdict::Unsupported),
         }?;
 
-        if let Cow::Owned(group) = draft.group {
+        if let Some(group) = draft.into_changed() {
             self.check_growth(entry, &group)?;
             self.replace(group, now);
         }
+
+        if let Some(Action::Commit(request) | Action::Reserve(request)) = &call.action
+            && let Some(entry) = self.entries.get_mut(&call.group)
+        {
+            entry.committed_at.extend(request.topics.iter().map(|topic| (topic.clone(), now.uptime)));
+        }
         Ok(answer)
+    }
+
+    /// Removes topics in which the sender has found no cursors, unless a cursor may have been created since it looked.
+    fn forget(&mut self, name: &str, request: &ForgetRequest, now: Now) {
+        // A member of the native protocol commits without the coordinator, but its arrival has raised the fence.
+        let Some(entry) = self.entries.get_mut(name).filter(|entry| entry.group.fence == request.fence) else { return };
+        let subscribed = BTreeSet::from_iter(lag::subscribed(&entry.group).map(|subscribed| &subscribed.topic));
+        let is_unused = |topic: &&String| {
+            let committed_at = entry.committed_at.get(*topic).copied().unwrap_or_default();
+            now.uptime >= committed_at + COMMIT_TIME && !subscribed.contains(*topic)
+        };
+        let unused = BTreeSet::from_iter(request.topics.iter().filter(is_unused));
+        if unused.is_empty() {
+            return;
+        }
+
+        entry.committed_at.retain(|topic, _| !unused.contains(topic));
+        entry.group.topics.retain(|topic| !unused.contains(topic));
+        entry.bytes = counted_bytes(&entry.group);
+        self.changed.insert(name.to_owned());
     }
 
     fn check_growth(&self, old: &Entry, new: &Group) -> Result<(), Verdict> {
@@ -228,9 +269,7 @@ impl Coordinator {
                 let seen_at = entry.seen_at.get(&member.id).copied().unwrap_or_default();
                 now.uptime >= seen_at + Duration::from_millis(member.session_timeout_ms.into())
             });
-            if let Cow::Owned(group) = draft.group {
-                changed.push(group);
-            }
+            changed.extend(draft.into_changed());
         }
 
         changed.into_iter().for_each(|group| self.replace(group, now));
@@ -286,5 +325,6 @@ pub fn summary(group: &Group) -> GroupSummary {
             None => group.partitions.iter().any(|partition| partition.handover.is_some()),
         },
         topics: group.topics.clone(),
+        subscribed: lag::subscribed(group).cloned().collect(),
     }
 }

@@ -9,7 +9,8 @@
 //!   partitions, and in Kafka's `classic` one a member does.
 //! - `call_ids` makes a call that is repeated take effect once.
 //! - `task` runs the coordinator on the leader, and stores its changes. `packing` makes a group small for that.
-//! - `offsets` reads, resets and deletes the cursors of a group.
+//! - `offsets` reads, resets and deletes the cursors of a group, and finds the topics that it no longer uses.
+//! - `lag` computes how far a consumer is behind.
 //!
 //! **Invariant**: a change is stored before it is answered. Only the times of heartbeats are not stored. So a new coordinator goes
 //! on without a rebalance.
@@ -22,6 +23,7 @@ mod call_ids;
 #[cfg(feature = "kafka")]
 mod classic;
 mod coordinator;
+mod lag;
 mod native;
 mod offsets;
 mod packing;
@@ -30,8 +32,8 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-pub use self::coordinator::summary;
-pub(crate) use self::offsets::ResetTo;
+pub use self::{coordinator::summary, lag::show_lag};
+pub(crate) use self::{lag::Lag, offsets::ResetTo};
 
 use self::call_ids::{OpenCall, SentCalls};
 use corduroy_log::{

@@ -1,21 +1,23 @@
-//! Resets and deletes the offsets of a consumer group, and deletes unused Kafka groups.
+//! Resets and deletes the offsets of a consumer group, and removes unused topics from groups, and unused Kafka groups.
 //!
 //! The offsets are *cursors* with the name of the group, each stored in the partition that it refers to. A cursor has a *fence*, a
 //! number that only rises, and rejects commits with a lower one.
-use super::{GroupError, Groups};
+use super::{GroupError, Groups, summary};
 use corduroy_log::{
-    Consistency::Linearizable,
+    Consistency::{self, Linearizable},
     LogError, Offset, ProjectionCursor, Timestamp,
     world::{self, Instant},
 };
-use corduroy_proto::groups::{FenceRequest, group_call::Action};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use std::{ops::Range, time::Duration};
+use corduroy_proto::groups::{FenceRequest, ForgetRequest, Group, GroupSummary, Verdict, group_call::Action};
+use futures::{StreamExt as _, TryStreamExt as _, future::ready, stream};
+use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 /// Calls to partitions that one operation has in flight.
 const CONCURRENT_CALLS: usize = 64;
 /// The deletion of a group fails if it has waited longer than this for other nodes, because the group may be in use again.
 const MAX_WAIT: Duration = Duration::from_secs(2);
+/// Time to look for the cursors of groups. A topic that takes longer counts as used.
+const LOOKUP_TIME: Duration = Duration::from_secs(1);
 /// A classic group without members and commits is deleted after this time, as in Kafka. Tools create one at each start.
 const UNUSED_TIME: Duration = Duration::from_secs(7 * 86_400);
 /// How often the coordinator looks for such groups.
@@ -53,6 +55,50 @@ impl Groups {
         existing
             .flat_map(|topic| (0..topic.partitions.len() as u32).map(move |number| (topic.name.clone(), number)))
             .collect()
+    }
+
+    /// A group, with only the topics in which it has a subscriber or a cursor.
+    pub(crate) async fn get_in_use(&self, name: &str) -> Result<Group, GroupError> {
+        let mut group = self.get(name).await?;
+        let unused = self.unused_topics(&summary(&group), Linearizable, Instant::now() + LOOKUP_TIME).await;
+        group.topics.retain(|topic| !unused.contains(topic));
+        Ok(group)
+    }
+
+    /// Leaves only the topics in which each group has a subscriber or a cursor. Stale reads wake no quiet partitions.
+    pub(crate) async fn keep_topics_in_use(&self, groups: &mut [GroupSummary]) {
+        let deadline = Instant::now() + LOOKUP_TIME;
+        for group in groups {
+            let unused = self.unused_topics(group, Consistency::Stale, deadline).await;
+            group.topics.retain(|topic| !unused.contains(topic));
+        }
+    }
+
+    /// The topics in which a group is known to have neither a subscriber nor a cursor.
+    async fn unused_topics(
+        &self,
+        group: &GroupSummary,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> BTreeSet<String> {
+        let subscribed = BTreeSet::from_iter(group.subscribed.iter().map(|subscribed| &subscribed.topic));
+        let mut unused = BTreeSet::new();
+        for topic in &group.topics {
+            if subscribed.contains(topic) || Instant::now() >= deadline {
+                continue;
+            }
+            if let Ok(false) = world::timeout_at(deadline, self.may_have_cursor(&group.name, topic, consistency)).await
+            {
+                unused.insert(topic.clone());
+            }
+        }
+        unused
+    }
+
+    async fn may_have_cursor(&self, name: &str, topic: &str, consistency: Consistency) -> bool {
+        let count = self.log.topic(topic).map_or(0, |topic| topic.partitions.len() as u32);
+        let lookups = stream::iter(0..count).map(|partition| self.log.cursor(topic, partition, name, consistency));
+        lookups.buffer_unordered(CONCURRENT_CALLS).any(|found| ready(!matches!(found, Ok(None)))).await
     }
 
     /// Finds the offsets for a reset, and changes nothing.
@@ -135,7 +181,7 @@ impl Groups {
         self.act(name, Action::Remove(fence)).await.map(drop)
     }
 
-    /// Deletes unused classic groups while this node is the coordinator.
+    /// Deletes unused classic groups, and removes unused topics from the others, while this node is the coordinator.
     pub(super) async fn delete_unused(&self) {
         loop {
             world::sleep(SWEEP_INTERVAL).await;
@@ -144,7 +190,29 @@ impl Groups {
             {
                 tracing::warn!(%error, "cannot delete unused groups");
             }
+            if self.leadership().is_some()
+                && let Err(error) = self.forget_unused_topics().await
+            {
+                tracing::warn!(%error, "cannot remove unused topics from groups");
+            }
         }
+    }
+
+    /// Readers leave out such topics at once. This frees their room in the stored groups.
+    pub(super) async fn forget_unused_topics(&self) -> Result<(), GroupError> {
+        for listed in self.list().await?.into_iter().filter(|group| group.topics.len() > group.subscribed.len()) {
+            let group = match self.get(&listed.name).await {
+                Err(GroupError::Refused(Verdict::UnknownGroup)) => continue,
+                found => found?,
+            };
+
+            let unused = self.unused_topics(&summary(&group), Linearizable, Instant::now() + LOOKUP_TIME).await;
+            if !unused.is_empty() {
+                let request = ForgetRequest { topics: Vec::from_iter(unused), fence: group.fence };
+                self.act(&group.name, Action::Forget(request)).await?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn sweep(&self, now: Timestamp) -> Result<(), GroupError> {

@@ -11,8 +11,8 @@ use corduroy_log::{
     world,
 };
 use corduroy_proto::groups::{
-    Assignment, ClassicAssignment, ClassicGroup, ClassicJoin, ClassicSync, FenceRequest, HeartbeatRequest,
-    HeartbeatResponse, Member, Protocol, Subscription,
+    Assignment, ClassicAssignment, ClassicGroup, ClassicJoin, ClassicSync, FenceRequest, ForgetRequest,
+    HeartbeatRequest, HeartbeatResponse, Member, Protocol, Subscription,
 };
 use futures::future::{join, join_all};
 use rand::{Rng as _, SeedableRng as _, seq::IndexedRandom as _};
@@ -220,6 +220,49 @@ fn one_consumer_cannot_take_all_groups() {
         let call = call(name, &member(1, &[(1, 1)]), 0, heartbeat(&HeartbeatResponse::default()));
         assert_eq!(coordinator.handle(&call, Now::default()).verdict(), verdict, "{name}");
     }
+}
+
+#[test]
+fn subscription_goes_on_if_a_member_returns_within_ten_minutes() {
+    const MINUTE: u64 = 60_000_000;
+    let mut bench = Bench::new();
+    for (minute, topics, since) in [
+        (1, &[(1, 1)][..], Some(1)),
+        (2, &[], None),
+        (7, &[(1, 1)], Some(1)),
+        (30, &[(1, 1), (2, 1)], Some(1)),
+        (31, &[(2, 1)], None),
+        (41, &[(1, 1)], Some(41)),
+    ] {
+        bench.now.log_time = Timestamp(minute * MINUTE);
+        bench.send(&member(1, topics), 0, heartbeat(&HeartbeatResponse::default()));
+
+        let subscribed = summary(bench.coordinator.group("g").unwrap()).subscribed;
+        let first = subscribed.iter().find(|subscribed| subscribed.topic == "t1");
+        assert_eq!(first.map(|first| first.since / MINUTE), since, "minute {minute}");
+    }
+}
+
+#[test]
+fn topic_is_not_forgotten_while_a_cursor_may_be_on_the_way() {
+    let mut bench = Bench::new();
+    let forget = |bench: &mut Bench, fence| {
+        let request = ForgetRequest { topics: vec!["t1".into(), "t2".into()], fence };
+        bench.send(&Member::default(), 0, Action::Forget(request));
+        bench.coordinator.group("g").unwrap().topics.clone()
+    };
+    let reader = member(1, &[(1, 1)]);
+    bench.form(&[&reader]);
+    bench.send(&reader, 1, Action::Sync(ClassicSync::default()));
+
+    bench.now.uptime += 100 * SECOND;
+    let commit = Action::Commit(FenceRequest { topics: vec!["t2".into()], above: 0 });
+    let fence = bench.send(&reader, 1, commit).group.unwrap().fence;
+    assert_eq!(forget(&mut bench, fence), ["t1", "t2"]);
+
+    bench.now.uptime += 100 * SECOND;
+    assert_eq!(forget(&mut bench, fence - 1), ["t1", "t2"], "a member has come since the sender looked");
+    assert_eq!(forget(&mut bench, fence), ["t1"], "it has a subscriber");
 }
 
 #[test]
@@ -509,6 +552,39 @@ fn trimmed_topic_has_all_groups_and_unused_classic_ones_are_deleted() {
                 assert_eq!(groups.list().await?.len(), 2 + usize::from(is_kept));
                 assert_eq!(log.cursor("t1", 0, "classic", Linearizable).await?.is_some(), is_kept);
             }
+            Ok::<_, GroupError>(())
+        };
+        assert_eq!(cluster.on_any(script).await, Some(Ok(())));
+    });
+}
+
+#[test]
+fn group_forgets_a_topic_without_subscriber_and_cursor() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = SimGroups::start(&sim).await;
+        for topic in ["t2", "t3"] {
+            cluster.cluster.create_topic(NewTopic::new(topic, 2)).await.unwrap();
+        }
+        // There is no topic t4: it stands for one that was deleted.
+        for topics in [&[(1, 4), (2, 2), (3, 2), (4, 1)][..], &[(1, 4)]] {
+            let member = Member { session_timeout_ms: 600_000, ..member(1, topics) };
+            cluster.call(call("g", &member, 0, heartbeat(&HeartbeatResponse::default()))).await.unwrap();
+        }
+        let commit = async |groups: Groups| groups.log.commit_cursor("t2", 1, "g", 0, 0, "").await;
+        cluster.on_any(commit).await.unwrap().unwrap();
+        sim.sleep(70 * SECOND).await;
+
+        let script = async |groups: Groups| {
+            let mut listed = groups.list().await?;
+            groups.keep_topics_in_use(&mut listed).await;
+            assert_eq!(listed[0].topics, ["t1", "t2"]);
+            assert_eq!(groups.get_in_use("g").await?.topics, ["t1", "t2"]);
+
+            groups.log.delete_cursor("t2", 1, "g").await?;
+            assert_eq!(groups.get_in_use("g").await?.topics, ["t1"]);
+            groups.forget_unused_topics().await?;
+            assert_eq!(groups.get("g").await?.topics, ["t1"]);
             Ok::<_, GroupError>(())
         };
         assert_eq!(cluster.on_any(script).await, Some(Ok(())));

@@ -21,6 +21,12 @@ struct Consumers<'a> {
     leaderless: &'a [String],
 }
 
+impl Consumers<'_> {
+    fn has_uncommitted(&self) -> bool {
+        self.consumers.iter().any(|consumer| consumer.max_lag.is_some())
+    }
+}
+
 #[derive(Template)]
 #[template(path = "consumer.html")]
 struct Positions<'a> {
@@ -77,7 +83,8 @@ async fn with_target(
     read: ConsumerLag,
     to: &str,
 ) -> Result<(ConsumerLag, Option<u64>), PageError> {
-    if to.is_empty() {
+    // A reset moves only the cursors that exist.
+    if to.is_empty() || read.max_lag.is_some() {
         return Ok((read, None));
     }
 

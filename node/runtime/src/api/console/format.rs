@@ -53,6 +53,17 @@ pub(super) fn count(number: impl Borrow<u64>) -> Count {
     Count(*number.borrow())
 }
 
+/// The lag of a consumer: a number, or a range if a group has no committed offset.
+pub(super) fn lag(lag: impl Borrow<Option<u64>>, max_lag: impl Borrow<Option<u64>>) -> askama::filters::Safe<String> {
+    const NOTE: &str = r#"<span class="note">uncommitted</span>"#;
+    askama::filters::Safe(match (*lag.borrow(), *max_lag.borrow()) {
+        (None, _) => "unknown".into(),
+        (Some(lag), None) => Count(lag).to_string(),
+        (Some(lag), Some(max)) if max > lag => format!("{NOTE} {} to {}", Count(lag), Count(max)),
+        (Some(lag), Some(_)) => format!("{NOTE} {}", Count(lag)),
+    })
+}
+
 /// A number, shown in groups of three digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct Count(pub u64);

@@ -4,11 +4,11 @@ use crate::{
         entrance,
         http::{Call, Json, Path, Problem, ProblemKind, Routes, delete, get, post, time},
     },
-    groups::{GroupError, Groups, ResetTo, summary},
+    groups::{GroupError, Groups, Lag, ResetTo, summary},
     security::access::{Right, consumer_of},
 };
 use axum::http::StatusCode;
-use corduroy_log::{Consistency::Linearizable, Log, Timestamp};
+use corduroy_log::{Consistency::Linearizable, Log, LogError, Timestamp};
 use corduroy_proto::groups::{self as pb, Verdict};
 use futures::{StreamExt as _, future::try_join, stream};
 use schemars::JsonSchema;
@@ -86,12 +86,15 @@ impl From<pb::GroupSummary> for GroupSummary {
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Group {
     pub name: String,
     pub state: String,
     pub protocol: String,
     /// The sum for all partitions. Null if one has not answered.
     pub lag: Option<u64>,
+    /// The most that the lag may be. Null unless a partition has one.
+    pub max_lag: Option<u64>,
     pub members: Vec<GroupMember>,
     pub partitions: Vec<GroupPartition>,
 }
@@ -112,7 +115,8 @@ impl GroupMember {
     }
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct GroupPartition {
     pub topic: String,
     pub partition: u32,
@@ -122,8 +126,10 @@ pub(crate) struct GroupPartition {
     pub offset: Option<u64>,
     /// Null if the partition has not answered.
     pub end: Option<u64>,
-    /// Kept records that are not committed.
+    /// Kept records after the committed offset. Without one: those since the group subscribed.
     pub lag: Option<u64>,
+    /// Without a committed offset, all records that are kept, if there are any: the group may have begun at the start.
+    pub max_lag: Option<u64>,
     /// Records after the committed offset that a retention has deleted.
     pub missed: Option<u64>,
 }
@@ -153,10 +159,13 @@ fn keep_visible(call: &Call, topics: &mut Vec<String>) {
 }
 
 async fn list(call: Call) -> Result<Json<Vec<GroupSummary>>, Problem> {
-    let mut all = groups(&call)?.list().await.map_err(|error| problem(error, ""))?;
+    let groups = groups(&call)?;
+    let mut all = groups.list().await.map_err(|error| problem(error, ""))?;
+    all.retain(|group| require_view(&call, &group.name).is_ok());
     all.iter_mut().for_each(|group| keep_visible(&call, &mut group.topics));
-    let visible = all.into_iter().filter(|group| require_view(&call, &group.name).is_ok());
-    Ok(Json(Vec::from_iter(visible.map(GroupSummary::from))))
+
+    groups.keep_topics_in_use(&mut all).await;
+    Ok(Json(Vec::from_iter(all.into_iter().map(GroupSummary::from))))
 }
 
 /// The id of the member that reads each partition, by topic and partition.
@@ -186,25 +195,28 @@ async fn describe(call: Call, Path(name): Path<String>) -> Result<Json<Group>, P
     let name = name.as_str();
     require_view(&call, name)?;
     let groups = groups(&call)?;
-    let mut group = groups.get(name).await.map_err(|error| problem(error, name))?;
+    let mut group = groups.get_in_use(name).await.map_err(|error| problem(error, name))?;
     keep_visible(&call, &mut group.topics);
 
     let log = &groups.log;
     let owners = &owners(&group);
+    let summary = summary(&group);
     let deadline = Instant::now() + OFFSETS_TIMEOUT;
     let partitions: Vec<_> = stream::iter(groups.partitions(&group.topics))
-        .map(|key| read_partition(log, name, owners, key, deadline))
+        .map(|key| read_partition(log, &summary, owners, key, deadline))
         .buffered(CONCURRENT_READS)
         .collect()
         .await;
 
-    let GroupSummary { name, state, protocol, .. } = summary(&group).into();
+    let GroupSummary { name, state, protocol, .. } = summary.into();
     let members = group.members.into_iter().map(|member| GroupMember::new(member, owners)).collect();
+    let has_range = partitions.iter().any(|partition| partition.max_lag.is_some());
     Ok(Json(Group {
         name,
         state,
         protocol,
         lag: partitions.iter().map(|partition| partition.lag).sum(),
+        max_lag: has_range.then(|| partitions.iter().filter_map(|read| read.max_lag.or(read.lag)).sum()),
         members,
         partitions,
     }))
@@ -213,7 +225,7 @@ async fn describe(call: Call, Path(name): Path<String>) -> Result<Json<Group>, P
 /// Reads the offsets of a group in one partition. They are `None` if the partition fails, or does not answer by the deadline.
 async fn read_partition(
     log: &Log,
-    group: &str,
+    group: &pb::GroupSummary,
     owners: &Owners,
     key: (String, u32),
     deadline: Instant,
@@ -221,14 +233,36 @@ async fn read_partition(
     let member = owners.get(&key).cloned();
     let (topic, partition) = key;
 
-    let read =
-        try_join(log.cursor(&topic, partition, group, Linearizable), log.offsets(&topic, partition, Linearizable));
-    let (cursor, bounds) = timeout_at(deadline, read).await.ok().and_then(Result::ok).unzip();
+    let offsets = timeout_at(deadline, read_offsets(log, group, &topic, partition)).await;
+    GroupPartition { topic, partition, member, ..offsets.ok().and_then(Result::ok).unwrap_or_default() }
+}
 
-    let offset = cursor.flatten().map(|cursor| cursor.offset);
-    let lag = bounds.as_ref().map(|kept| kept.end.saturating_sub(kept.start.max(offset.unwrap_or(0))));
-    let missed = bounds.as_ref().map(|kept| offset.map_or(0, |offset| kept.start.saturating_sub(offset)));
-    GroupPartition { topic, partition, member, offset, end: bounds.map(|kept| kept.end), lag, missed }
+/// Sets only the offsets and the lag.
+async fn read_offsets(
+    log: &Log,
+    group: &pb::GroupSummary,
+    topic: &str,
+    partition: u32,
+) -> Result<GroupPartition, LogError> {
+    let cursor = log.cursor(topic, partition, &group.name, Linearizable);
+    let (cursor, kept) = try_join(cursor, log.offsets(topic, partition, Linearizable)).await?;
+
+    let offset = cursor.map(|cursor| cursor.offset);
+    let subscribed = group.subscribed.iter().find(|subscribed| subscribed.topic == topic);
+    let since = subscribed.map(|subscribed| Timestamp(subscribed.since));
+    let Lag { records, max_records, missed, .. } = match offset {
+        Some(offset) => Lag::at(offset, &kept),
+        None => Lag::without_cursor(log, topic, partition, &kept, since).await,
+    };
+
+    Ok(GroupPartition {
+        offset,
+        end: Some(kept.end),
+        lag: Some(records),
+        max_lag: max_records,
+        missed: Some(missed),
+        ..GroupPartition::default()
+    })
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -261,7 +295,7 @@ async fn begin_change(call: &Call, groups: &Groups, name: &str, topic: Option<St
 
     let topics = match topic {
         Some(topic) => vec![topic],
-        None => groups.get(name).await.map_err(|error| problem(error, name))?.topics,
+        None => groups.get_in_use(name).await.map_err(|error| problem(error, name))?.topics,
     };
     topics.iter().try_for_each(|topic| principal.require(Right::Read(topic)))?;
 
@@ -297,6 +331,9 @@ async fn reset(
         None => {}
     }
     partitions.retain(|(_, number)| partition.is_none_or(|only| only == *number));
+    if partitions.is_empty() {
+        return Err(Problem::rule("topic", format!("group {name:?} has no offsets: name the topic to set them in")));
+    }
 
     let resets = groups.plan_reset(name, partitions, to).await?;
     let mut places = Vec::new();

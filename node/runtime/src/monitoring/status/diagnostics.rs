@@ -160,7 +160,10 @@ pub struct ConsumerLag {
     pub offset: u64,
     /// Records that it can still read. Null: unknown.
     pub lag: Option<u64>,
-    /// Age of the oldest of them. Null: unknown.
+    /// Null unless it is a group that has no committed offset here, and so may have begun at the start: all records that are kept.
+    /// `offset`, `lag` and `lagSeconds` then count from the time when it subscribed.
+    pub max_lag: Option<u64>,
+    /// Age of the oldest unread record. Null: unknown.
     pub lag_seconds: Option<f64>,
     /// Records that were deleted before it read them.
     pub missed: u64,
@@ -177,7 +180,9 @@ pub struct Consumer<'a> {
     pub topic: &'a str,
     /// Records that it can still read. `None`: unknown for some partition.
     pub lag: Option<u64>,
-    /// Age of the oldest of them, as far as known.
+    /// The most that the lag may be, if a partition has a [`ConsumerLag::max_lag`].
+    pub max_lag: Option<u64>,
+    /// Age of the oldest unread record, as far as known.
     pub lag_seconds: Option<f64>,
     /// Records that were deleted before it read them.
     pub missed: u64,
@@ -489,8 +494,20 @@ impl From<v1::NearLimit> for NearLimit {
 
 impl From<v1::ConsumerPosition> for ConsumerLag {
     fn from(position: v1::ConsumerPosition) -> Self {
-        let v1::ConsumerPosition { kind, name, partition, topic, source, offset, lag, lag_time, missed } = position;
-        ConsumerLag { kind, name, partition, topic, source, offset, lag, lag_seconds: lag_time.map(seconds), missed }
+        let v1::ConsumerPosition { kind, name, partition, topic, source, offset, lag, max_lag, lag_time, missed } =
+            position;
+        ConsumerLag {
+            kind,
+            name,
+            partition,
+            topic,
+            source,
+            offset,
+            lag,
+            max_lag,
+            lag_seconds: lag_time.map(seconds),
+            missed,
+        }
     }
 }
 
@@ -518,7 +535,9 @@ impl<'a> Consumer<'a> {
         reads.sort_by_key(|read| (read.source, read.offset));
         reads.dedup_by_key(|read| read.source);
         let lag = reads.iter().map(|read| read.lag).sum();
-        Consumer { kind, name, topic, lag, lag_seconds, missed: reads.iter().map(|read| read.missed).sum() }
+        let has_range = reads.iter().any(|read| read.max_lag.is_some());
+        let max_lag = has_range.then(|| reads.iter().filter_map(|read| read.max_lag.or(read.lag)).sum());
+        Consumer { kind, name, topic, lag, max_lag, lag_seconds, missed: reads.iter().map(|read| read.missed).sum() }
     }
 }
 
@@ -558,6 +577,7 @@ mod tests {
             source,
             offset,
             lag: Some(10 - offset),
+            max_lag: None,
             lag_seconds: Some((10 - offset) as f64),
             missed: 0,
         };

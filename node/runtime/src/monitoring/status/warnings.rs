@@ -293,9 +293,14 @@ fn report_if_slow(latency: &StageLatency) -> Option<Finding> {
     }
 }
 
-fn report_if_late(Consumer { kind, name, topic, lag, lag_seconds, missed }: Consumer<'_>) -> Option<Finding> {
+fn report_if_late(Consumer { kind, name, topic, lag, max_lag, lag_seconds, missed }: Consumer<'_>) -> Option<Finding> {
     let text = match (lag, lag_seconds.filter(|seconds| *seconds >= MAX_LAG)) {
         _ if missed > 0 => format!("{kind} {name:?} has missed {missed} records of {topic}, which are deleted"),
+        (Some(_), Some(seconds)) if max_lag.is_some() => format!(
+            "group {name:?} is {} records and {} behind in {topic}, where it has partitions without a committed offset",
+            crate::groups::show_lag(lag, max_lag),
+            show_seconds(seconds)
+        ),
         (Some(lag), Some(seconds)) => {
             format!("{kind} {name:?} is {lag} records and {} behind in {topic}", show_seconds(seconds))
         }
