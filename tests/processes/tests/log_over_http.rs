@@ -36,6 +36,16 @@ eve | GET /t/partitions/0/records | | /records/0/value | "1"
 eve | GET /t/partitions/0/records?from=1&limit=2 | | /next | 3
 eve | GET /t/partitions/1/records | | /records/0/nullValue | true
 eve | GET /t/partitions/0/records?from=6 | | /type | offset-out-of-range
+ada | POST /t/records | {"key":"d","value":"a needle","headers":[{"name":"tenant","value":"north-1"}]} | /0/partition | 1
+ada | GET /t/search | | /type | not-allowed
+eve | GET /t/search | | /searched | 7
+eve | GET /t/search?text=needle | | /records/0/partition | 1
+eve | GET /t/search?header=tenant%3Dnorth | | /records/0/value | "a needle"
+eve | GET /t/search?header=tenant%3Dsouth | | /records | []
+eve | GET /t/search?key=a&text=needle | | /records | []
+eve | GET /t/search?key=a&limit=1 | | /next | "1"
+eve | GET /t/search?key=a&before=1 | | /records/0/value | "1"
+eve | GET /t/search?before=1 | | /type | rule-violated
 eve | PUT /t/partitions/0/cursors/eve%2Fa | {"offset":2,"fence":3} | /name | "eve/a"
 eve | PUT /t/partitions/0/cursors/eve%2Fa | {"offset":1} | /current | 3
 eve | PUT /t/partitions/0/cursors/eve | {"offset":5} | /offset | 5

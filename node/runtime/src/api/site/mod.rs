@@ -2,12 +2,14 @@
 //!
 //! - `probes`: health checks, metrics and errors, which need no log. `sign_in` signs browsers in. `cluster` shows nodes
 //!   and leaders.
-//! - `topics` lists, creates and deletes topics, and resets a cursor. `records` appends, reads and commits.
+//! - `topics` lists, creates and deletes topics, and resets a cursor. `records` appends, reads and commits. `search`
+//!   finds records in all partitions.
 //! - `newcomer` answers while a node waits until a running cluster admits it.
 mod cluster;
 mod newcomer;
 mod probes;
 mod records;
+mod search;
 mod sign_in;
 mod topics;
 
@@ -87,6 +89,7 @@ impl Site {
             .merge(cluster::routes(admin.clone()))
             .merge(topics::routes(admin))
             .merge(records::routes())
+            .merge(search::routes())
             .merge(streams::routes())
             .merge(operations::routes());
         of_node.built_in().merge(self.routes.clone())
