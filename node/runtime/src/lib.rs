@@ -68,6 +68,8 @@ pub mod testing;
 #[doc(hidden)]
 pub use api::kafka_port;
 #[doc(hidden)]
+pub use monitoring::data_loss;
+#[doc(hidden)]
 pub use {engine::registry::Registry, monitoring::status, node::os, node::signals, security::audit};
 
 pub use api::{console, grpc, http, streams};

@@ -428,6 +428,11 @@ pub(crate) fn check_cursors(topic: &str) -> Result<(), LogError> {
     if topic.starts_with('_') { Err(written_by_nodes(topic)) } else { Ok(()) }
 }
 
+/// Refuses the topics of the nodes whose retention is fixed: all but the audit log.
+pub(crate) fn check_retention(topic: &str) -> Result<(), LogError> {
+    if topic == crate::security::audit::TOPIC { Ok(()) } else { check_cursors(topic) }
+}
+
 /// Refuses topics that clients can only read. They cannot append to them, create them or delete them.
 pub(crate) fn check_writable(registry: &Registry, topic: &str) -> Result<(), LogError> {
     check_cursors(topic)?;

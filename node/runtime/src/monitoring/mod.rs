@@ -11,6 +11,9 @@ pub(crate) mod diagnostics;
 // The report and the warnings of `status`, for the whole cluster.
 pub mod status;
 
+// What a change of a topic deletes.
+pub mod data_loss;
+
 // The steps of a request in all services, for `why`.
 pub(crate) mod story;
 

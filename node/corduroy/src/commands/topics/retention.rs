@@ -2,6 +2,7 @@
 use crate::output::show_size;
 use bytesize::ByteSize;
 use corduroy_client::Retention;
+use corduroy_runtime::data_loss::show_age;
 use std::time::Duration;
 
 /// The value of `--retain`.
@@ -69,14 +70,6 @@ pub(super) fn show(Retention { age, bytes }: Retention, partitions: u32) -> Stri
 pub(super) fn show_limits(Retention { age, bytes }: Retention) -> String {
     let limits: Vec<String> = age.map(show_age).into_iter().chain(bytes.map(show_size)).collect();
     if limits.is_empty() { "all".into() } else { limits.join(", ") }
-}
-
-/// A time in its largest whole unit. A year has 365.25 days, and a month 30.44.
-pub(super) fn show_age(age: Duration) -> String {
-    let units = [(31_557_600, "y"), (2_630_016, "months"), (86_400, "d"), (3600, "h"), (60, "min")];
-    let (seconds, unit) =
-        units.into_iter().find(|(seconds, _)| age.as_secs().is_multiple_of(*seconds)).unwrap_or((1, "s"));
-    format!("{}{unit}", age.as_secs() / seconds)
 }
 
 #[cfg(test)]

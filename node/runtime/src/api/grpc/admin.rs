@@ -122,8 +122,8 @@ impl AdminApi {
         if name == CLUSTER_TOPIC {
             return Err(self.invalid(format!("{name} has a replica on every node, and its settings cannot be changed")));
         }
-        if retention.is_some() && name != crate::security::audit::TOPIC {
-            entrance::check_cursors(&name).map_err(|error| self.status(&error))?;
+        if retention.is_some() {
+            entrance::check_retention(&name).map_err(|error| self.status(&error))?;
         }
         self.refresh_topic(&name).await?;
         entrance.check_recent().map_err(|error| self.status(&error))?;

@@ -1,5 +1,5 @@
-//! `/_corduroy/topics`: lists, creates and deletes topics, shows the offsets of their partitions, and resets a cursor (a
-//! consumer's offset, stored in the log) in all partitions of a topic.
+//! `/_corduroy/topics`: lists, creates and deletes topics, changes their retention, shows the offsets of their partitions, and
+//! resets a cursor (a consumer's offset, stored in the log) in all partitions of a topic.
 use super::cluster::{AdminConnection, unreachable};
 use crate::{
     api::{
@@ -7,6 +7,8 @@ use crate::{
         http::{Call, Json, Path, Problem, Routes, delete, get, post, time},
     },
     groups::ResetTo,
+    monitoring::data_loss,
+    program,
     security::access::{Right, consumer_of},
 };
 use axum::{extract::State, http::StatusCode};
@@ -36,6 +38,14 @@ pub(super) fn routes(connection: AdminConnection) -> Routes {
         .id("deleteTopic")
         .response(StatusCode::NO_CONTENT, "deleted")
         .refuses(&["unknown-topic", "rule-violated"]);
+    let retention = post(set_retention)
+        .needs(Right::Admin)
+        .summary("Change the retention of a topic")
+        .id("setRetention")
+        .body::<RetentionRequest>()
+        .example(r#"{"retainSeconds":604800,"dryRun":true}"#)
+        .json::<RetentionChange>(StatusCode::OK, "changed, unless it is a dry run")
+        .refuses(&["unknown-topic", "rule-violated"]);
     let partitions = get(partitions)
         .signed_in()
         .summary("List the partitions of a topic")
@@ -54,6 +64,7 @@ pub(super) fn routes(connection: AdminConnection) -> Routes {
     Routes::new()
         .route("/_corduroy/topics", [list, create])
         .route("/_corduroy/topics/{topic}", remove)
+        .route("/_corduroy/topics/{topic}/retention", retention)
         .route("/_corduroy/topics/{topic}/partitions", partitions)
         .route("/_corduroy/topics/{topic}/cursors/reset", reset)
         .strict()
@@ -148,6 +159,66 @@ async fn remove(call: Call, Path(topic): Path<String>) -> Result<StatusCode, Pro
 
     log.delete_topic(&topic).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct RetentionRequest {
+    /// Default: no limit by age, also if the topic has one.
+    retain_seconds: Option<u64>,
+    /// Default: no limit by size, also if the topic has one.
+    retain_bytes: Option<u64>,
+    /// Only say what the change deletes.
+    #[serde(default)]
+    dry_run: bool,
+    /// That of a dry run. The change is refused if the topic was replaced since, or has got another retention.
+    version: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RetentionChange {
+    /// Of a dry run: what the change deletes, in sentences for people. Empty: nothing.
+    consequences: Vec<String>,
+    /// Identifies the topic and its retention before the change.
+    version: String,
+}
+
+async fn set_retention(
+    call: Call,
+    State(connection): State<AdminConnection>,
+    Path(name): Path<String>,
+    Json(request): Json<RetentionRequest>,
+) -> Result<Json<RetentionChange>, Problem> {
+    let RetentionRequest { retain_seconds, retain_bytes, dry_run, version: expected } = request;
+    let new = Retention { age: retain_seconds.map(Duration::from_secs), bytes: retain_bytes };
+    let limits = format!("{} s, {} bytes (0: no limit)", retain_seconds.unwrap_or(0), retain_bytes.unwrap_or(0));
+    call.audit_object(&format!("{limits}{}", if dry_run { " (dry run)" } else { "" }));
+
+    entrance::check_retention(&name)?;
+    if retain_seconds == Some(0) || retain_bytes == Some(0) {
+        return Err(Problem::rule("body", "a limit must be more than 0: leave it out to keep all records"));
+    }
+
+    let log = call.log()?;
+    let topic = entrance::find_topic(log, &name).await?;
+    let Retention { age, bytes } = topic.retention;
+    let version = format!("{}-{}-{}", topic.id, age.unwrap_or_default().as_secs(), bytes.unwrap_or(0));
+    if expected.is_some_and(|expected| expected != version) {
+        return Err(Problem::rule("version", format!("{name} was changed or replaced meanwhile: look at it again")));
+    }
+
+    // The status of the cluster may take seconds, after which a change would be refused as outdated.
+    if !dry_run {
+        call.entrance().check_recent()?;
+        log.set_retention(&name, new).await?;
+        return Ok(Json(RetentionChange { consequences: Vec::new(), version }));
+    }
+
+    let cluster = connection.admin(&call)?.cluster().await.map_err(unreachable)?;
+    let listed = cluster.topics.iter().find(|listed| listed.id == topic.id);
+    let listed = listed.ok_or_else(|| LogError::UnknownTopic(name.clone()))?;
+    let sentences = data_loss::of_retention(&cluster, listed, new);
+    Ok(Json(RetentionChange { consequences: sentences.iter().map(|text| program::in_hints(text)).collect(), version }))
 }
 
 #[derive(Serialize, JsonSchema)]
