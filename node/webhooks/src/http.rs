@@ -210,8 +210,8 @@ fn pending(group: pb::Group) -> impl Iterator<Item = PendingCall> {
     })
 }
 
-/// A URL for the audit log, without its query, which may have a secret.
-fn without_query(url: &str) -> &str {
+/// A URL for the audit log and the console, without its query, which may have a secret.
+pub(crate) fn without_query(url: &str) -> &str {
     url.split('?').next().unwrap_or_default()
 }
 

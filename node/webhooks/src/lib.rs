@@ -5,8 +5,8 @@
 //! corduroy::App::new("tickets").plugin(corduroy_webhooks::Webhooks::default()).main();
 //! ```
 //!
-//! That adds the service `webhook`, the command `webhook`, the routes under `/_corduroy/webhooks`, and the
-//! settings in `[webhook]`. `docs/use/webhooks.md` explains them.
+//! That adds the service `webhook`, the command `webhook`, the routes under `/_corduroy/webhooks`, a page of the
+//! console, and the settings in `[webhook]`. `docs/use/webhooks.md` explains them.
 //!
 //! - [`rules`]: the service that stores webhooks and their progress. `calls`: the functions of its effects.
 //! - [`signature`]: Standard Webhooks signatures of outgoing calls and incoming messages.
@@ -14,6 +14,7 @@ mod calls;
 mod command;
 mod config;
 mod http;
+mod pages;
 pub mod rules;
 pub mod signature;
 
@@ -97,6 +98,7 @@ impl Webhooks {
         calls::add(node, config.clone())
             .service(rules::Webhook::new(config.retry.clone()))
             .http(http::routes(config))
+            .pages(pages::pages())
             .problems(&[UNKNOWN])
             .gauges(calls::gauges)
             .consumers(calls::consumers)

@@ -7,15 +7,17 @@ use serde_json::{Value, json};
 use std::{path::PathBuf, time::Duration};
 
 /// All services except `voucher`.
-const SHOP: &[&str] = &["order", "payment", "stock", "delivery", "campaign", "activity", "account"];
+const SHOP: &[&str] = &["order", "payment", "stock", "delivery", "campaign", "activity", "account", "webhook"];
 /// Index of the only node that runs the voucher service.
 const VOUCHERS: usize = 2;
 /// Maximum age of events in the voucher service. Older ones become dead letters.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
-const PAGES: [&str; 27] = [
+const PAGES: [&str; 32] = [
     "/",
     "/_corduroy/console/topics",
+    "/_corduroy/console/topics/order",
+    "/_corduroy/console/topics/order?text=Order&header=traceparent",
     "/_corduroy/console/topics/order/0",
     "/_corduroy/console/topics/order/0?from=0",
     "/_corduroy/console/topics/order/0?at=2024-01-01T00:00",
@@ -28,6 +30,9 @@ const PAGES: [&str; 27] = [
     "/_corduroy/console/elections",
     "/_corduroy/console/backups",
     "/_corduroy/console/dead-letters",
+    "/_corduroy/console/errors",
+    "/_corduroy/console/audit",
+    "/_corduroy/console/webhooks",
     "/_corduroy/docs",
     "/_corduroy/console/timers",
     "/_corduroy/console/orders",
@@ -241,7 +246,7 @@ async fn create_topic_append_search_and_reset_a_cursor(browser: &Browser, cluste
     browser.fill("[role=search] input", "ada").await;
     browser.click("#find").await;
     browser
-        .wait_for("[...document.querySelectorAll('tbody tr')].map((row) => row.id).join() === 'record-0,record-2'")
+        .wait_for("[...document.querySelectorAll('tbody tr')].map((row) => row.id).join() === 'record-0-2,record-0-0'")
         .await;
 
     let client = cluster.client().await;

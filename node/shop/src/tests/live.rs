@@ -101,6 +101,7 @@ async fn orders_are_checked_out_and_delivered() {
     batch_init_creates_users_items_and_orders(&live).await;
     monitoring::latest_changes_come_first(&live).await;
     monitoring::records_are_found_by_offset_and_time(&live).await;
+    monitoring::console_finds_records_and_asks_before_it_deletes(&live).await;
     monitoring::console_shows_orders_and_its_forms_take_effect_once(&live).await;
     inspect::replay_of_every_aggregate_equals_its_state(&live).await;
     inspect::inspect_shows_a_seeded_user_at_any_time(&live).await;

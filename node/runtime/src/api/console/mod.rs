@@ -24,11 +24,15 @@ mod page_error;
 mod page_request;
 mod sign_in_page;
 
+mod audit;
 mod cluster;
 mod consumers;
 mod dead_letters;
 mod diagnostics;
+mod errors;
 mod groups;
+mod retention;
+mod search;
 mod services;
 mod states;
 mod timers;
@@ -120,7 +124,8 @@ pub(crate) fn first_pages() -> Vec<ConsolePage> {
     vec![
         home_page(),
         ConsolePage::new("topics", [get(topics::page), post(topics::create)]).link("Cluster", "Topics", Right::Metrics),
-        ConsolePage::new("topics/{topic}", [get(topics::find_key), post(topics::append)]),
+        ConsolePage::new("topics/{topic}", [get(search::page), post(topics::append)]),
+        ConsolePage::new("topics/{topic}/retention", post(retention::change)),
         ConsolePage::new("topics/{topic}/{partition}", get(topics::records)),
         ConsolePage::new("states", get(states::page)).link("Cluster", "States", Right::Metrics),
         ConsolePage::new("states/{service}/{key}", get(states::history)),
@@ -128,7 +133,10 @@ pub(crate) fn first_pages() -> Vec<ConsolePage> {
         ConsolePage::new("consumers/{topic}", [get(consumers::one), post(consumers::reset)]),
         ConsolePage::new("groups", get(groups::page)).link("Cluster", "Groups", Right::Metrics),
         ConsolePage::new("groups/{group}", get(groups::one)),
+        ConsolePage::new("groups/{group}/reset", post(groups::reset)),
+        ConsolePage::new("groups/{group}/delete", post(groups::delete)),
         ConsolePage::new("why", get(why::page)).link("Diagnosis", "Why", Right::Metrics),
+        ConsolePage::new("errors", get(errors::page)).link("Diagnosis", "Errors", Right::Metrics),
         ConsolePage::new("latency", get(diagnostics::latency)).link("Diagnosis", "Latency", Right::Metrics),
         ConsolePage::new("disks", get(diagnostics::disks)).link("Diagnosis", "Disks", Right::Metrics),
         ConsolePage::new("elections", get(diagnostics::elections)).link("Diagnosis", "Elections", Right::Metrics),
@@ -150,6 +158,7 @@ pub(crate) fn last_pages() -> Vec<ConsolePage> {
         ConsolePage::new("dead-letters/{id}", get(dead_letters::one)),
         ConsolePage::new("dead-letters/{id}/redrive", post(dead_letters::redrive)),
         ConsolePage::new("dead-letters/{id}/discard", post(dead_letters::discard)),
+        ConsolePage::new("audit", get(audit::page)).link(OPERATIONS, "Audit", Right::Admin),
         ConsolePage::new("{*unknown}", any(not_found)),
     ]
 }

@@ -18,6 +18,7 @@ use axum::{
     response::{Html, IntoResponse, Redirect, Response},
 };
 use blake3::Hash;
+use corduroy_log::Retention;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{
@@ -157,6 +158,18 @@ impl PageRequest {
         crate::api::entrance::check_writable(&self.console.services.registry, topic).is_ok()
     }
 
+    /// The retention of a topic. `None`: there is no such topic, or its retention cannot be changed.
+    pub(super) fn changeable_retention(&self, topic: &str) -> Option<Retention> {
+        crate::api::entrance::check_retention(topic).ok()?;
+        Some(self.console.services.log().ok()?.topic(topic)?.retention)
+    }
+
+    /// Whether a partition exists, but this node knows no leader of it.
+    pub(super) fn lacks_leader(&self, topic: &str, partition: u32) -> bool {
+        let leadership = self.console.services.log().and_then(|log| log.leadership(topic, partition));
+        leadership.is_ok_and(|known| known.leader.is_none())
+    }
+
     /// Whether the principal has a right. For routes that check it in their handler.
     pub(super) fn has(&self, right: Right<'_>) -> bool {
         self.client.get::<Principal>().is_some_and(|principal| principal.may(right))
@@ -225,6 +238,11 @@ impl PageRequest {
         body: &Value,
     ) -> Result<T, PageError> {
         parse(&self.post_for_body(path, key, body).await?)
+    }
+
+    /// Sends a `DELETE` to a JSON route.
+    pub(super) async fn delete(&self, path: &str) -> Result<(), PageError> {
+        self.send(Method::DELETE, path, HeaderMap::new(), Body::empty()).await.map(drop)
     }
 
     async fn post_for_body(&self, path: &str, key: Option<&str>, body: &Value) -> Result<Bytes, PageError> {

@@ -18,7 +18,7 @@ use serde_json::{json, value::RawValue};
 use std::iter::repeat_n;
 use uuid::Uuid;
 
-const PATH: &str = "/_corduroy/console/topics";
+pub(super) const PATH: &str = "/_corduroy/console/topics";
 /// Deeper levels of a JSON record are not indented any further: a record can have thousands of levels.
 const MAX_INDENT: usize = 16;
 
@@ -49,6 +49,7 @@ struct Records {
     form_token: FormToken,
     topic: String,
     partition: u32,
+    key_links: KeyLinks,
     /// Number of partitions of the topic.
     partitions: u32,
     start: u64,
@@ -98,14 +99,15 @@ impl RecordPage {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Record {
-    offset: u64,
-    time: UtcTime,
-    key: Option<String>,
-    key_base64: Option<String>,
+pub(super) struct Record {
+    pub(super) partition: u32,
+    pub(super) offset: u64,
+    pub(super) time: UtcTime,
+    pub(super) key: Option<String>,
+    pub(super) key_base64: Option<String>,
     event: Option<String>,
     data: Option<Box<RawValue>>,
-    value: Option<String>,
+    pub(super) value: Option<String>,
     value_base64: Option<String>,
     event_time_ms: Option<i64>,
     headers: Vec<Box<RawValue>>,
@@ -113,7 +115,7 @@ struct Record {
 
 impl Record {
     /// The kind of the record's content (empty for plain JSON), and the content as JSON.
-    fn content(&self) -> (&str, String) {
+    pub(super) fn content(&self) -> (&str, String) {
         match self {
             Record { event: Some(event), data: Some(data), .. } => (event, data.to_string()),
             Record { value: Some(text), .. } if is_portable_json(text) => ("", text.clone()),
@@ -123,10 +125,24 @@ impl Record {
         }
     }
 
-    fn pretty(&self) -> String {
+    pub(super) fn pretty(&self) -> String {
         let headers = self.headers.iter().map(|header| format!("\nheader {header}"));
         let time = self.event_time_ms.map(|time| format!("\nevent time {time} ms since 1970"));
         indented(&self.content().1) + &headers.chain(time).collect::<String>()
+    }
+}
+
+/// The pages that the keys of a topic link to, beside the records of the key.
+pub(super) struct KeyLinks {
+    /// The topic is that of a service, so a key names an aggregate.
+    pub(super) to_state: bool,
+    pub(super) to_why: bool,
+}
+
+impl KeyLinks {
+    pub(super) fn new(request: &PageRequest, topic: &str) -> Self {
+        let to_state = request.readable_services().iter().any(|service| service == topic);
+        KeyLinks { to_state, to_why: to_state && request.has(Right::Metrics) }
     }
 }
 
@@ -200,7 +216,7 @@ pub(super) async fn create(request: PageRequest, form: Bytes) -> Response {
 }
 
 /// The whole number in a field of a form, multiplied by `unit`. `None`: the field is empty.
-fn number_field(form: &[u8], name: &str, unit: u64) -> Result<Option<u64>, PageError> {
+pub(super) fn number_field(form: &[u8], name: &str, unit: u64) -> Result<Option<u64>, PageError> {
     match field(form, name).trim() {
         "" => Ok(None),
         text => match text.parse::<u64>().ok().and_then(|number| number.checked_mul(unit)) {
@@ -226,19 +242,6 @@ pub(super) async fn append(request: PageRequest, Path(topic): Path<String>, form
     match request.post_and_read::<[_; 1]>(&route, None, &record).await {
         Ok([Appended { partition }]) => request.finish(Ok(()), &format!("{PATH}/{topic}/{partition}")),
         Err(error) => request.finish(Err(error), PATH),
-    }
-}
-
-/// Redirects to the records of a key, in the partition that the key belongs to.
-pub(super) async fn find_key(request: PageRequest, Path(topic): Path<String>) -> Response {
-    let path = format!("{PATH}/{}", escaped(&topic));
-    let Some(key) = request.query("key") else { return request.finish(Ok(()), &format!("{path}/0")) };
-    match RecordPage::read(&request, &topic, 0, "from=-0").await {
-        Ok(page) => {
-            let partition = corduroy_log::partition_for_key(key.as_bytes(), page.partitions);
-            request.finish(Ok(()), &format!("{path}/{partition}?key={}", escaped(key)))
-        }
-        Err(error) => request.show(&topic, Err::<Topics, _>(error)),
     }
 }
 
@@ -284,6 +287,7 @@ pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path
             append_id: may_append.then(Uuid::new_v4),
             older: older.map(link),
             newer: newer.map(link),
+            key_links: KeyLinks::new(&request, &topic),
             topic: topic.clone(),
             partition,
             partitions,

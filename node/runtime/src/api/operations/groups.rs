@@ -279,12 +279,12 @@ struct GroupReset {
     dry_run: bool,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct OffsetChange {
-    topic: String,
-    partition: u32,
-    before: Option<u64>,
-    offset: u64,
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct OffsetChange {
+    pub topic: String,
+    pub partition: u32,
+    pub before: Option<u64>,
+    pub offset: u64,
 }
 
 /// Checks the rights to change the offsets of a group, in one topic or in all topics of the group. Returns the topics.

@@ -103,3 +103,53 @@ pub(crate) async fn console_shows_orders_and_its_forms_take_effect_once(live: &L
     assert_eq!(send("/add-order", &[], "total=99.999").await.status.as_u16(), 400);
     assert_eq!(count().await, before.map(|before| before + 1));
 }
+
+pub(crate) async fn console_finds_records_and_asks_before_it_deletes(live: &LiveNode) {
+    const CONSOLE: &str = "/_corduroy/console";
+    let html = |reply: Reply| {
+        let html = String::from_utf8_lossy(&reply.body).into_owned();
+        assert_eq!(reply.status.as_u16(), 200, "{html}");
+        html
+    };
+    let page = async |path: &str| html(live.get(&format!("{CONSOLE}/{path}")).await);
+    let send = async |path: &str, form: &str| -> Reply {
+        ask_of(live.routes.clone(), Method::POST, &format!("{CONSOLE}/{path}"), &[], form).await
+    };
+
+    // The name of an event is not among its bytes.
+    let newest = live.get("/_corduroy/topics/order/search?limit=1").await.is(200)["records"][0].clone();
+    let key = text(&newest["key"]);
+    let events = page(&format!("topics/order?text={}", text(&newest["event"]))).await;
+    for link in [format!("topics/order?key={key}"), format!("states/order/{key}"), format!("why?key=order/{key}")] {
+        assert!(events.contains(&format!("href=\"{CONSOLE}/{link}\"")), "{link}: {events}");
+    }
+    for name in ["errors", "audit", "webhooks"] {
+        assert!(page(name).await.contains(&format!("href=\"{CONSOLE}/{name}\" aria-current")), "{name}");
+    }
+
+    // A client can put a key into any partition.
+    assert_eq!(send("topics", "name=visits&partitions=2").await.status.as_u16(), 303);
+    let records = r#"[{"key":"ada","value":"a","partition":0},{"key":"ada","value":"b","partition":1}]"#;
+    live.post("/_corduroy/topics/visits/records", records).await.is(200);
+    let of_key = page("topics/visits?key=ada").await;
+    assert!(of_key.contains("record-0-0") && of_key.contains("record-1-0") && !of_key.contains("states/visits"));
+
+    let group = async || live.get("/_corduroy/groups/mailer").await;
+    live.post("/_corduroy/groups/mailer/reset", r#"{"to":"start","topic":"visits"}"#).await.is(200);
+    assert!(html(send("groups/mailer/reset", "to=end").await).contains("skip records"));
+    assert_eq!(group().await.is(200)["lag"], 2, "it asks first");
+    assert_eq!(send("groups/mailer/reset", "to=end&confirmed=yes").await.status.as_u16(), 303);
+    assert_eq!(group().await.is(200)["lag"], 0);
+    assert_eq!(send("groups/mailer/delete", "").await.status.as_u16(), 303);
+    group().await.refuses(404, "unknown-group");
+
+    let form = "age=36&age-unit=hours&size-unit=GB";
+    let question = html(send("topics/visits/retention", form).await);
+    assert!(question.contains("Those older than 36h are deleted at once"), "{question}");
+    assert!(!page("topics/visits").await.contains("value=\"36\""), "it asks first");
+    let version = question.split("name=\"version\" value=\"").nth(1).and_then(|rest| rest.split('"').next());
+    let confirmed = format!("{form}&version={}", version.expect("a hidden field"));
+    assert_eq!(send("topics/visits/retention", &confirmed).await.status.as_u16(), 303);
+    assert!(page("topics/visits").await.contains("value=\"36\""));
+    assert_eq!(send("topics/visits/retention", &confirmed).await.status.as_u16(), 422, "the topic has changed since");
+}
