@@ -41,9 +41,10 @@ pub(super) enum LeaderEnd {
 /// The reason for an election. `condition` is the last one that the node of the previous leader has reported.
 fn election_reason(end: LeaderEnd, condition: Condition) -> ElectionReason {
     match end {
+        // The process of a node that shuts down may end before its successor is known.
+        LeaderEnd::Transferred | LeaderEnd::Died if condition.leaving => ElectionReason::Shutdown,
         LeaderEnd::Died => ElectionReason::ProcessDied,
         LeaderEnd::Interrupted => ElectionReason::MajorityLost,
-        LeaderEnd::Transferred if condition.leaving => ElectionReason::Shutdown,
         LeaderEnd::Transferred if condition.space != Space::Plenty => ElectionReason::DiskFull,
         LeaderEnd::Transferred if condition.clock_wrong => ElectionReason::WrongClock,
         _ if condition.writes_overdue => ElectionReason::SlowWrites,
@@ -149,5 +150,16 @@ impl Partition {
             leaderless: previous.map(|previous| at - previous.active_at),
         };
         vitals.telemetry.record_leader_change(change, leader == self.core.host.node);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn process_that_ends_after_announcing_its_shutdown_has_not_died() {
+        let reason = |leaving| election_reason(LeaderEnd::Died, Condition { leaving, ..Condition::default() });
+        assert_eq!([reason(true), reason(false)], [ElectionReason::Shutdown, ElectionReason::ProcessDied]);
     }
 }
