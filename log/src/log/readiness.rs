@@ -125,6 +125,22 @@ impl Log {
         stopped.chunk_by(|a, b| a.service == b.service).map(of_service).collect()
     }
 
+    /// The number of partitions of a service that no replica runs: on each of them the service has stopped, or the node is out of
+    /// reach.
+    #[doc(hidden)]
+    pub fn stopped_partitions(&self, service: &str) -> u32 {
+        let map = self.inner.map.get();
+        let away = self.disconnected_peers();
+        let runs = |node: &NodeId, partition: u32| {
+            let Some(known) = map.registration(*node).filter(|_| !away.contains_key(node)) else { return false };
+            let has_stopped = known.stopped.iter().any(|stop| stop.service == service && stop.partition == partition);
+            known.services.iter().any(|name| name == service) && !has_stopped
+        };
+
+        let of_service = map.partitions().filter(|(_, name, _)| *name == service);
+        of_service.filter(|(id, _, plan)| !plan.hosts.iter().any(|node| runs(node, id.partition()))).count() as u32
+    }
+
     /// The services of which this node leads no partition, because too few replicas have its build yet.
     #[doc(hidden)]
     pub fn waiting_builds(&self) -> BTreeSet<String> {

@@ -206,6 +206,25 @@ fn new_event_format_is_used_once_every_node_supports_it() {
 }
 
 #[test]
+fn partition_counts_as_stopped_once_no_replica_runs_its_service() {
+    ServiceSim::seed(2).run(async |sim| {
+        let cluster = &start(sim).await;
+        for node in 1..=3 {
+            deploy::<2>(cluster, node).await;
+        }
+        assert_eq!(add(cluster, "a", NEW).await.unwrap()["sum"], NEW);
+        sim.sleep(SECOND).await;
+
+        for (node, expected) in [(1, 0), (2, 0), (3, 1)] {
+            deploy_bad::<1>(cluster, node).await;
+            sim.sleep(5 * SECOND).await;
+            let stopped = cluster.logs().on(1, async |log| log.stopped_partitions(NAME)).await;
+            assert_eq!(stopped.unwrap(), expected, "after node {node}");
+        }
+    });
+}
+
+#[test]
 fn majority_with_an_unraised_version_stops_and_the_old_build_leads() {
     ServiceSim::seed(3).run(async |sim| {
         let cluster = &start(sim).await;

@@ -12,10 +12,10 @@ Examples:
   corduroy services skip billing --event seats/0/17 --reason 'it overflows the stack'
   corduroy services resume billing
 
-JSON: {\"name\",\"state\",\"partitions\"}. state is running, paused, or held after a restore. \
+JSON: {\"name\",\"state\",\"partitions\"}. state is running, paused, held after a restore, stopped, or partly-stopped: see `corduroy status`. \
 JSON of `skip`: {\"service\",\"event\",\"partitions\"}, with the partitions of the service that skip the event.")]
 pub(super) enum Command {
-    /// List the services, and whether they are paused.
+    /// List the services, and whether they run.
     List,
     /// Stop all rules of a service, until it is resumed.
     ///

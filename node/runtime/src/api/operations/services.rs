@@ -52,7 +52,8 @@ pub(super) fn routes() -> Routes {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ServiceJson {
     pub name: String,
-    /// `running`, `paused`, or `held`: the cluster was restored, and is not resumed yet.
+    /// `running`; `paused`; `held`: the cluster was restored, and is not resumed yet; `stopped`: no node runs it; or
+    /// `partly-stopped`: no node runs some of its partitions.
     pub state: String,
     pub partitions: u32,
 }
@@ -60,12 +61,15 @@ pub(crate) struct ServiceJson {
 impl ServiceJson {
     fn of(call: &Call, name: &str) -> Result<Self, Problem> {
         let log = call.log()?;
-        let state = match (log.is_paused(name), log.is_held()) {
-            (true, _) => "paused",
-            (false, true) => "held",
-            (false, false) => "running",
+        let partitions = count_partitions(call, name)?;
+        let state = match log.stopped_partitions(name) {
+            _ if log.is_paused(name) => "paused",
+            _ if log.is_held() => "held",
+            0 => "running",
+            stopped if stopped < partitions => "partly-stopped",
+            _ => "stopped",
         };
-        Ok(ServiceJson { name: name.to_owned(), state: state.to_owned(), partitions: count_partitions(call, name)? })
+        Ok(ServiceJson { name: name.to_owned(), state: state.to_owned(), partitions })
     }
 }
 
