@@ -1,169 +1,314 @@
-# Alert rules for Prometheus. docs/operate/monitoring.md explains them. `status` warns at the same limits.
+# Alert rules for Prometheus: one for each condition of `status`. docs/operate/monitoring.md explains them.
+# The nodes judge the conditions, and export them as `corduroy_condition`. The rules only say how long one must last.
 # They expect one job for each cluster, and scrapes at least every 30 seconds.
 groups:
   - name: corduroy
     rules:
       # A node without a majority cannot check tokens, so this is the alert of a lost majority, too.
       - alert: CorduroyNodeDown
-        expr: up == 0 and on (job, instance) last_over_time(corduroy_build_info[1d])
+        expr: max by (job) (corduroy_condition{condition="node-down"}) > 0 or (up == 0 and on (job, instance) last_over_time(corduroy_build_info[1d]))
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} is down, or has no contact with a majority of the nodes"
-          description: "`status --cluster-key FILE` works also without a majority."
+          summary: "A node does not answer"
+          description: "`status --cluster-key FILE` names the node, also without a majority."
 
-      - alert: CorduroyNoLeader
-        expr: max by (job, topic, partition) (corduroy_partition_has_leader) == 0
+      - alert: CorduroyServiceStopped
+        expr: max by (job) (corduroy_condition{condition="service-stopped"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.topic }}/{{ $labels.partition }} has no leader, so it accepts no writes"
-          description: "`status` says which nodes are missing."
+          summary: "A service has stopped on a node, because its code cannot apply the log"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyServiceLacksNodes
+        expr: max by (job) (corduroy_condition{condition="service-lacks-nodes"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "A service has fewer running nodes than it needs, or cannot start"
+          description: "`status` names the cause, and what helps."
 
       - alert: CorduroyDiskFull
-        expr: corduroy_disk_refuses_appends == 1
+        expr: max by (job) (corduroy_condition{condition="disk-full"}) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} refuses appends, because its disk is nearly full"
-          description: "`disks` shows the largest topics. Set a retention, or enlarge the disk."
+          summary: "A node refuses appends, because its disk is nearly full"
+          description: "`status` names the cause, and what helps."
 
       - alert: CorduroyDamagedDisk
-        expr: corduroy_unrepaired_damage > 0
+        expr: max by (job) (corduroy_condition{condition="damaged-disk"}) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has damaged data that it cannot repair"
-          description: "`status` says whether the node has to be replaced."
+          summary: "A disk has damaged data that is not repaired"
+          description: "`status` names the cause, and what helps."
 
       - alert: CorduroyNodeNotReady
-        expr: corduroy_ready == 0
+        expr: max by (job) (corduroy_condition{condition="node-not-ready"}) > 0
         for: 5m
-        labels: { severity: warning }
+        labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} is not ready"
-          description: "`status` says what it waits for."
+          summary: "A node is not ready for traffic"
+          description: "`status` names the cause, and what helps."
 
-      - alert: CorduroyMissingReplicas
-        expr: max by (job) (corduroy_missing_replicas) > 0
+      - alert: CorduroyNoLeader
+        expr: max by (job) (corduroy_condition{condition="no-leader"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A partition has no leader, so it accepts no writes"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyNoDiagnostics
+        expr: max by (job) (corduroy_condition{condition="no-diagnostics"}) > 0
         for: 5m
-        labels: { severity: warning }
+        labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} replicas are on nodes that do not answer, or on no node"
-          description: "Start, replace or add a node. `status` says which."
+          summary: "A node runs, but its diagnostics have failed"
+          description: "`status` names the cause, and what helps."
 
-      - alert: CorduroyMovesStuck
-        expr: max by (job) (corduroy_pending_moves > 0 and changes(corduroy_pending_moves[1h]) == 0)
+      - alert: CorduroyHeld
+        expr: max by (job) (corduroy_condition{condition="held"}) > 0
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} partitions wait to be moved, and none has finished for an hour"
-          description: "`members` says what they wait for."
-
-      - alert: CorduroySlowDisk
-        expr: histogram_quantile(0.5, rate(corduroy_commit_stage_seconds_bucket{stage="sync"}[2m])) > 0.1
-        for: 2m
-        labels: { severity: warning }
-        annotations:
-          summary: "A sync on {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
-          description: "`latency` shows the effect on commits."
+          summary: "The cluster was restored, and is not resumed yet"
+          description: "`status` names the cause, and what helps."
 
       - alert: CorduroyBrokenLink
-        expr: corduroy_broken_link > 0
+        expr: max by (job) (corduroy_condition{condition="broken-link"}) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} reaches node {{ $labels.peer }} only through another node"
-          description: "Everything works, but that node must not fail. Check the network and the firewalls between the two."
+          summary: "Two running nodes have no direct connection"
+          description: "`status` names the cause, and what helps."
 
-      - alert: CorduroySlowLink
-        expr: histogram_quantile(0.5, rate(corduroy_peer_round_trip_seconds_bucket[2m])) > 0.05
-        for: 2m
+      - alert: CorduroyPartitionsMove
+        expr: max by (job) (corduroy_condition{condition="partitions-move"}) > 0
+        for: 2h
         labels: { severity: warning }
         annotations:
-          summary: "A round trip from {{ $labels.instance }} to node {{ $labels.peer }} takes {{ $value | humanizeDuration }}"
-          description: "`latency` shows all links. Raise this limit if the nodes are far apart."
+          summary: "Partitions are being moved to other nodes"
+          description: "`status` names the cause, and what helps."
 
-      - alert: CorduroyLeaderFailed
-        expr: sum by (job, reason) (increase(corduroy_leader_changes_total{reason!~"shutdown|rebalance|start"}[15m])) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "Leaders were replaced in the last 15 minutes: {{ $labels.reason }}"
-          description: "`elections` lists each change, with the time without a leader."
-
-      - alert: CorduroyConsumerBehind
-        expr: max by (job, kind, consumer, topic) (corduroy_consumer_lag_seconds) > 300
-        for: 1m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.kind }} {{ $labels.consumer }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}"
-          description: "`consumers` lists all of them. Delete a cursor that nobody uses."
-
-      - alert: CorduroyConsumerMissedRecords
-        expr: sum by (job, kind, consumer, topic) (corduroy_consumer_missed_records) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $value }} records of {{ $labels.topic }} were deleted before {{ $labels.consumer }} read them"
-          description: "`consumers` shows the partitions."
-
-      - alert: CorduroyDiskFillsUp
-        expr: corduroy_disk_full_in_seconds < 7 * 86400
+      - alert: CorduroyMissingReplicas
+        expr: max by (job) (corduroy_condition{condition="missing-replicas"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}"
-          description: "`disks` shows which topics grow."
+          summary: "Partitions have fewer replicas than they should have"
+          description: "`status` names the cause, and what helps."
 
+      - alert: CorduroyUnfinishedUpdate
+        expr: max by (job) (corduroy_condition{condition="unfinished-update"}) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Only a minority of the nodes of a service has its new build"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyServicePaused
+        expr: max by (job) (corduroy_condition{condition="service-paused"}) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "An operator has paused a service"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyStuckRule
+        expr: max by (job) (corduroy_condition{condition="stuck-rule"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A rule has hung, or has ended a node"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyDeadLetters
+        expr: max by (job) (corduroy_condition{condition="dead-letters"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A service has dead letters"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyBlockedInputs
+        expr: max by (job) (corduroy_condition{condition="blocked-inputs"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Events or timers wait behind dead letters with their keys"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyEffectFails
+        expr: max by (job) (corduroy_condition{condition="effect-fails"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last attempt of an effect has failed"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyTimersLate
+        expr: max by (job) (corduroy_condition{condition="timers-late"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A timer or an effect has been due for five minutes"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyLoopFails
+        expr: max by (job) (corduroy_condition{condition="loop-fails"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A loop of a service or a projection has failed in the last two minutes"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyRecentErrors
+        expr: max by (job) (corduroy_condition{condition="recent-errors"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A request was answered with 500, or a webhook has missed events, in the last ten minutes"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyViewUnavailable
+        expr: max by (job) (corduroy_condition{condition="view-unavailable"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A view fails, or is being rebuilt"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyConsumerMissedRecords
+        expr: max by (job) (corduroy_condition{condition="consumer-missed-records"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Records were deleted before a consumer read them"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyConsumerBehind
+        expr: max by (job) (corduroy_condition{condition="consumer-behind"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A consumer is five minutes behind"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroySlowDisk
+        expr: max by (job) (corduroy_condition{condition="slow-disk"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The syncs of a disk are slow, always or at times"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroySlowLink
+        expr: max by (job) (corduroy_condition{condition="slow-link"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The round trips between two nodes are slow, always or at times"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroySlowCommits
+        expr: max by (job) (corduroy_condition{condition="slow-commits"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A stage of commits takes a second, always or at times"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyLittleDiskSpace
+        expr: max by (job) (corduroy_condition{condition="little-disk-space"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A disk has little room before appends are refused"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyDiskFillsUp
+        expr: max by (job) (corduroy_condition{condition="disk-fills-up"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A disk will be full within a week"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyRepairedDisk
+        expr: max by (job) (corduroy_condition{condition="repaired-disk"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A disk has returned damaged data, which other nodes have replaced"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyRetentionDelayed
+        expr: max by (job) (corduroy_condition{condition="retention-delayed"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A partition keeps records that its retention lets go"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyNearLimit
+        expr: max by (job) (corduroy_condition{condition="near-limit"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A table of a partition has 70 % of its limit"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyLargeAggregate
+        expr: max by (job) (corduroy_condition{condition="large-aggregate"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "An aggregate has a quarter of its limit"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyPartitionMismatch
+        expr: max by (job) (corduroy_condition{condition="partition-mismatch"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A service is declared with another number of partitions than its topic has"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyWrongClock
+        expr: max by (job) (corduroy_condition{condition="wrong-clock"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of a node is wrong, so the node cannot lead"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyClusterKey
+        expr: max by (job) (corduroy_condition{condition="cluster-key"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster key expires within 14 days, or its file or that of a certificate cannot be used"
+          description: "`status` names the cause, and what helps."
+
+      # A node that was down has missed the report of a backup, so all nodes must agree.
       - alert: CorduroyNoRecentBackup
-        expr: time() - max by (job) (corduroy_last_backup_timestamp_seconds) > 26 * 3600
+        expr: min by (job) (corduroy_condition{condition="no-recent-backup"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "There is no complete backup from the last 26 hours"
-          description: "`backups` lists the last runs."
+          description: "`status` names the cause, and what helps."
 
-      - alert: CorduroyRetentionDelayed
-        expr: count by (job, topic, cause) (corduroy_retention_delayed)
-        for: 10m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.topic }} keeps records that its retention lets go: {{ $labels.cause }}"
-          description: "`status` says what holds them."
-
-      - alert: CorduroyServiceStopped
-        expr: corduroy_service_stopped_partitions > 0
-        for: 1m
-        labels: { severity: critical }
-        annotations:
-          summary: "{{ $labels.service }} has stopped on {{ $labels.instance }}"
-          description: "`status` names the entry, the build that has written it, and the way out."
-
-      - alert: CorduroyDeadLetters
-        expr: sum by (job, service) (corduroy_dead_letters) > 0
+      - alert: CorduroyBackupFailed
+        expr: max by (job) (corduroy_condition{condition="backup-failed"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.service }} has {{ $value }} dead letters"
-          description: "`dead-letters list` shows them."
+          summary: "The last backup has failed, or is partial"
+          description: "`status` names the cause, and what helps."
 
-      - alert: CorduroyTimersLate
-        expr: max by (job, service) (corduroy_oldest_due_timer_seconds) > 300
-        for: 5m
+      - alert: CorduroyLeaderFailed
+        expr: max by (job) (corduroy_condition{condition="leader-failed"}) > 0
         labels: { severity: warning }
         annotations:
-          summary: "A timer or effect of {{ $labels.service }} has been due for {{ $value | humanizeDuration }}"
-          description: "`timers` lists them."
-
-      - alert: CorduroyWrongClock
-        expr: corduroy_clock_wrong == 1
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "The clock of {{ $labels.instance }} is wrong, so the node cannot lead"
-          description: "Check the time service of that machine."
-
-      - alert: CorduroyClusterKeyExpires
-        expr: min by (job) (corduroy_certificate_expires_seconds) < 14 * 86400
-        labels: { severity: warning }
-        annotations:
-          summary: "The cluster key expires in {{ $value | humanizeDuration }}"
-          description: "Replace it with `cluster rotate`."
+          summary: "A fault has cost a leader in the last hour"
+          description: "`status` names the cause, and what helps."

@@ -212,6 +212,12 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// Merges the answers of nodes, as [`Admin::cluster`] does.
+    #[doc(hidden)]
+    pub fn from_answers(answers: &[v1::NodeStatusResponse]) -> Self {
+        merge(answers)
+    }
+
     /// Whether every node is ready and every partition has a leader.
     ///
     /// ```

@@ -7,6 +7,8 @@ use std::{collections::VecDeque, fmt, sync::Mutex, time::Duration};
 const MAX_MICROS: u64 = 600_000_000;
 /// Number of the latest durations whose median is [`Latency::current`].
 const LATEST: usize = 5;
+/// Number of durations in [`Latency::tail`], at least.
+const MIN_TAIL: u64 = 5;
 
 /// The durations that a [`LatencyHistogram`] got in the last 30 to 60 seconds. Percentiles are up to 7 % too high.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +23,9 @@ pub struct Latency {
     pub p50: Duration,
     /// Their 99th percentile.
     pub p99: Duration,
+    /// The slowest 1 %, and at least five, took this long or longer. Unlike `p99`, it ignores a single outlier among few durations.
+    /// Zero: there were fewer than five.
+    pub tail: Duration,
     /// The median of the last five. It follows a change at once, however many durations came before.
     pub current: Duration,
 }
@@ -82,13 +87,31 @@ impl LatencyHistogram {
 
         let all = recent.current.clone() + &recent.previous;
         let [p50, p99] = [0.5, 0.99].map(|quantile| Duration::from_micros(all.value_at_quantile(quantile)));
-        Some(Latency { metric, label: label.to_owned(), count: all.len(), p50, p99, current })
+        Some(Latency { metric, label: label.to_owned(), count: all.len(), p50, p99, tail: tail(&all), current })
     }
+}
+
+fn tail(all: &Histogram<u32>) -> Duration {
+    let Some(faster) = all.len().checked_sub(MIN_TAIL.max(all.len() / 100)) else { return Duration::ZERO };
+    // The half selects the next duration, however the quantile is rounded.
+    Duration::from_micros(all.value_at_quantile((faster as f64 + 0.5) / all.len() as f64))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tail_needs_five_slow_durations() {
+        let timer = LatencyHistogram::new(metrics::Histogram::noop());
+        let tail = || timer.latency("", "").map(|latency| latency.tail.as_millis());
+        (0..4).for_each(|_| timer.record(Duration::from_millis(300)));
+        assert_eq!(tail(), Some(0));
+        (0..45).for_each(|_| timer.record(Duration::from_millis(1)));
+        assert_eq!(tail(), Some(1));
+        timer.record(Duration::from_millis(300));
+        assert_eq!(tail(), Some(311));
+    }
 
     #[test]
     fn current_latency_follows_a_change_and_old_durations_are_forgotten() {

@@ -29,7 +29,7 @@ pub const INTERRUPTED: i32 = 130;
 const TABLE: &str = "\
 Exit codes:
     0  done. Also of a node that has left the cluster (REMOVED)
-    1  refused or failed, without effect. Or `status --wait` took too long, or the output could not be written
+    1  refused or failed, without effect. Or `status` is not healthy, or the output could not be written
     2  the command line or the configuration is wrong
     3  no node of the cluster could be reached
     4  unknown outcome: the request may or may not have had its effect

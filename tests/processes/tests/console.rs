@@ -298,10 +298,11 @@ async fn check_updates_keep_focus_and_input(browser: &Browser, node: &str) {
 async fn detect_dead_node_and_redrive_dead_letter(browser: &Browser, cluster: &mut Cluster, node: &str) {
     browser.open(node).await;
     browser.run("window.isTheSame = true").await;
-    browser.wait_for("document.querySelectorAll('#node-3 .good').length === 1").await;
+    browser.wait_for("document.querySelector('#node-3 .state:not(.bad)')").await;
     cluster.nodes[VOUCHERS].kill();
     browser.wait_for("document.querySelector('#node-3').innerText.includes('unreachable')").await;
     browser.wait_for("document.querySelector('#topic-voucher .bad')").await;
+    browser.wait_for("document.querySelector('#verdict.bad') && document.querySelector('#node-down.bad')").await;
     assert_eq!(browser.run("return window.isTheSame").await, true, "the page was reloaded");
 
     browser.open(&format!("{node}/_corduroy/console/orders")).await;

@@ -152,6 +152,10 @@ fn dead_letter_is_released(terminal: &Terminal, writer: &str) {
         letters if letters[0]["blocked"] == 1 => Ok(letters[0]["id"].as_str().unwrap().to_owned()),
         letters => Err(letters.to_string()),
     });
+    let status = terminal.run(1, "status --strict");
+    for text in ["service counter has 1 dead letter", "has 1 blocked input", "`counter dead-letters list`"] {
+        assert!(status.contains(text), "{status}");
+    }
     let shown = terminal.json(&format!("dead-letters show {letter}"));
     assert_eq!(shown["input"], json!({ "kind": "command", "name": "Add", "data": { "amount": -5, "after": 0 } }));
     for (line, error) in [

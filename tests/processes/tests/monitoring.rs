@@ -54,9 +54,9 @@ async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     cluster.create_topic(3).await;
     let token = cluster.admin().create_access("prometheus", &["metrics".into()], None).await.unwrap().token;
     let prometheus = Prometheus::start(&cluster, token.as_str());
-    let fires = async |alert: &str, labels: &str| {
+    let fires = async |alert: &str| {
         if let Some(prometheus) = &prometheus {
-            prometheus.fires(alert, labels).await;
+            prometheus.fires(alert).await;
         }
     };
     let (client, http) = (cluster.client().await, HttpClient::of(&cluster));
@@ -74,13 +74,13 @@ async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     });
 
     says(&cluster, &["backups", "status"], &["there is no complete backup"]).await;
-    fires("CorduroyNoRecentBackup", "").await;
+    fires("CorduroyNoRecentBackup").await;
     command(&cluster, "backup copies");
     says(&cluster, &["backups"], &[" complete ", "copies"]).await;
     assert!(!command(&cluster, "status").contains("backup"));
     if let Some(prometheus) = &prometheus {
         prometheus.is_silent().await;
-        says(&cluster, &["status"], &["healthy: "]).await;
+        says(&cluster, &["status"], &["ready, and every partition has a leader"]).await;
     }
 
     // The alerts of these two need the longest, so they come last.
@@ -106,16 +106,16 @@ async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     assert!(cluster.node(leader).resume());
     let lost = format!("node {leader} lost ");
     says(&cluster, &["elections", "status"], &[&lost, "it lost contact"]).await;
-    fires("CorduroyLeaderFailed", "reason='timeout'").await;
+    fires("CorduroyLeaderFailed").await;
 
     link.set_delay(Duration::from_millis(40));
     says(&cluster, &["latency", "status"], &["to node 3 is slow"]).await;
-    fires("CorduroySlowLink", "peer='3'").await;
+    fires("CorduroySlowLink").await;
     link.set_delay(Duration::ZERO);
 
     let tracer = Tracer::attach(cluster.node(2).pid().unwrap(), "fdatasync:delay_exit=300000", cluster.dir());
     says(&cluster, &["latency", "status"], &["the disk of node 2 is slow"]).await;
-    fires("CorduroySlowDisk", &format!("instance='127.0.0.1:{}'", cluster.node(2).ports.http)).await;
+    fires("CorduroySlowDisk").await;
     assert!(tracer.fired());
     drop(tracer);
 
@@ -123,11 +123,11 @@ async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     let answer = |arguments: &str| serde_json::from_str::<Value>(&command(&cluster, arguments)).unwrap();
     let mailer = &answer("consumers mailer --format json")["consumers"][0];
     assert!(mailer["lag"].as_u64() > Some(0) && mailer["lagSeconds"].as_f64() > Some(0.0), "{mailer}");
-    fires("CorduroyConsumerBehind", "consumer='mailer'").await;
+    fires("CorduroyConsumerBehind").await;
 
     let disk = &answer("disks --format json")["disks"][0];
     assert!(disk["topics"][0]["topic"] == "clicks" && disk["secondsLeft"].is_u64(), "{disk}");
-    fires("CorduroyDiskFillsUp", "").await;
+    fires("CorduroyDiskFillsUp").await;
     if let Some(prometheus) = &prometheus {
         says(&cluster, &["disks", "status"], &["will be full in", "topic clicks grows"]).await;
         says(&cluster, &["status"], &["cursor \"mailer\" is", "behind"]).await;

@@ -160,7 +160,8 @@ async fn teams_update_and_stop_their_nodes_independently() -> Result<(), Failure
     let admin_of_billing = cluster.node(4).admin();
     let status = || run(BILLING, &["status", "--admin", &admin_of_billing]).1;
     until("a stop", async || status().contains("nodes 4, 6 run that build")).await;
-    let text = status();
+    let (code, text) = run(BILLING, &["status", "--admin", &admin_of_billing]);
+    assert_eq!(code, Some(1), "{text}");
     assert!(
         text.contains("service billing has stopped on node 5") && text.contains("has used event format 2"),
         "{text}"

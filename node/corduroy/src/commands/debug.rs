@@ -53,6 +53,8 @@ pub(super) fn run(
 
         let mut report = ClusterReport::collect_since(&admin, UNIX_EPOCH, true).await?;
         report.diagnostics.backups.iter_mut().for_each(|run| run.detail.clear());
+        // The conditions stay, but their texts may quote errors.
+        report.diagnostics.health.conditions.iter_mut().for_each(|finding| finding.text.clear());
         let bundle = json!({
             "program": app.name,
             "version": app.version,

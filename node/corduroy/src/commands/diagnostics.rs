@@ -1,15 +1,15 @@
 //! `corduroy consumers`, `latency`, `disks`, `backups` and `elections`. Each collects the same diagnostics from all nodes, and prints
-//! one part of them. A *finding* is a problem that the diagnostics show, with advice.
+//! one part of them. That includes the findings of `status` about this part, and what could not be seen.
 use crate::{
     cli::block_on,
     connect::AdminArgs,
     exit::Failure,
-    output::{Format, Output, count, field, show_size, table},
+    output::{Format, Output, show_size, table},
     time_argument::parse_time,
 };
 use corduroy_runtime::status::{
-    Backup, ClusterReport, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, Finding, StageLatency, TopicUsage,
-    show_seconds,
+    Backup, ClusterReport, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, Page, StageLatency, TopicUsage,
+    show_findings, show_gaps, show_seconds,
 };
 use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::BTreeMap, time::SystemTime};
@@ -26,7 +26,7 @@ Examples:
   corduroy consumers mailer              each partition of this consumer
 
 JSON: {\"consumers\":[{\"kind\",\"name\",\"partition\",\"topic\",\"source\",\"offset\",\"lag\",\"maxLag\",\"lagSeconds\",\"missed\"}],\"omitted\",\"leaderless\",\
-\"silentNodes\"}. partition is that of a service, and null for other kinds; source is that of the topic. A lag is null if it is unknown. \
+\"silentNodes\",\"conditions\",\"unknown\"}. partition is that of a service, and null for other kinds; source is that of the topic. A lag is null if it is unknown. \
 Where a group has no committed offset, lag counts the records since it subscribed, and maxLag all records.")]
 pub(super) struct ConsumersArgs {
     /// Name of a consumer.
@@ -44,8 +44,8 @@ pub(super) struct ConsumersArgs {
 Examples:
   corduroy latency
 
-JSON: {\"latencies\":[{\"node\",\"stage\",\"subject\",\"count\",\"p50Seconds\",\"p99Seconds\",\"currentSeconds\"}],\"silentNodes\"}. stage is \
-queue, sync, majority, apply, round-trip (subject: the peer) or command (subject: the service). current is the median of the last five.")]
+JSON: {\"latencies\":[{\"node\",\"stage\",\"subject\",\"count\",\"p50Seconds\",\"p99Seconds\",\"tailSeconds\",\"currentSeconds\"}],\"silentNodes\",\"conditions\",\"unknown\"}. stage is \
+queue, sync, majority, apply, round-trip (subject: the peer) or command (subject: the service). current is the median of the last five. The slowest 1 %, and at least five, took tail or longer.")]
 pub(super) struct LatencyArgs {
     #[command(flatten)]
     admin: AdminArgs,
@@ -54,14 +54,14 @@ pub(super) struct LatencyArgs {
 /// Show the size and growth of topics, and when disks will be full.
 ///
 /// Each node measures the growth over the last 30 to 60 minutes, or since its start. A topic grows only up to its retention. Other
-/// files on the same disk count with their current size.
+/// files on the same disk count if they have taken a twentieth of the room that is left, in that time or in the last minute or two.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   corduroy disks
 
-JSON: {\"disks\":[{\"node\",\"freeBytes\",\"totalBytes\",\"observedSeconds\",\"secondsLeft\",\"topics\":[{\"topic\",\"bytes\",\"bytesPerDay\",\
-\"limitBytes\"}]}],\"silentNodes\"}. secondsLeft is null if the disk never fills, limitBytes if the topic has no retention.")]
+JSON: {\"disks\":[{\"node\",\"freeBytes\",\"totalBytes\",\"lowBytes\",\"observedSeconds\",\"secondsLeft\",\"otherFiles\":{\"bytes\",\"seconds\"},\"topics\":[{\"topic\",\"bytes\",\"bytesPerDay\",\
+\"limitBytes\"}]}],\"silentNodes\",\"conditions\",\"unknown\"}. secondsLeft is null if the disk never fills or that is unknown, limitBytes if the topic has no retention, otherFiles unless they fill the disk.")]
 pub(super) struct DisksArgs {
     #[command(flatten)]
     admin: AdminArgs,
@@ -75,7 +75,7 @@ pub(super) struct DisksArgs {
 Examples:
   corduroy backups
 
-JSON: {\"backups\":[{\"at\",\"ageSeconds\",\"tookSeconds\",\"state\",\"destination\",\"bytes\",\"newBytes\",\"detail\"}],\"silentNodes\"}, newest \
+JSON: {\"backups\":[{\"at\",\"ageSeconds\",\"tookSeconds\",\"state\",\"destination\",\"bytes\",\"newBytes\",\"detail\"}],\"silentNodes\",\"conditions\",\"unknown\"}, newest \
 first. state is complete, partial, failed, or unfinished: it runs, or was interrupted.")]
 pub(super) struct BackupsArgs {
     #[command(flatten)]
@@ -91,7 +91,7 @@ Examples:
   corduroy elections                     those of the last 24 hours
   corduroy elections --since 2026-11-27
 
-JSON: {\"elections\":[{\"at\",\"partition\",\"term\",\"leader\",\"previous\",\"reason\",\"leaderlessSeconds\"}],\"silentNodes\"}, newest first. \
+JSON: {\"elections\":[{\"at\",\"partition\",\"term\",\"leader\",\"previous\",\"reason\",\"leaderlessSeconds\"}],\"silentNodes\",\"conditions\",\"unknown\"}, newest first. \
 reason is timeout, process-died, majority-lost, slow-writes, disk-full, wrong-clock, shutdown, rebalance or start. For start, previous and \
 leaderlessSeconds are null.")]
 pub(super) struct ElectionsArgs {
@@ -114,8 +114,9 @@ struct Answer {
     text: String,
 }
 
-/// Collects the diagnostics of the nodes, and prints what `answer` makes of them.
+/// Collects the diagnostics of the nodes, and prints what `answer` makes of them. `page` selects the findings and the gaps.
 fn run(
+    page: Page,
     admin: &AdminArgs,
     elections_since: SystemTime,
     format: Option<Format>,
@@ -124,38 +125,28 @@ fn run(
     block_on(admin.run(async |admin| {
         let diagnostics = ClusterReport::collect_since(&admin, elections_since, false).await?.diagnostics;
         let silent = diagnostics.silent_nodes.clone();
+        let health = diagnostics.health.clone();
+        let findings = health.findings_on(page);
+        let gaps = health.gaps_on(page);
+
         let Answer { mut json, text } = answer(diagnostics)?;
         json["silentNodes"] = json!(silent);
+        json["conditions"] = json!(findings);
+        json["unknown"] = json!(gaps);
 
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&json)?,
-            Format::Text => {
-                out.line(text.trim_end())?;
-                for node in silent {
-                    out.line(&format!("incomplete: node {node} does not answer"))?;
-                }
-            }
+            Format::Text => out.line(format!("{}\n{}", text.trim_end(), show_gaps(&gaps)).trim_end())?,
         }
         out.flush()
     }))
 }
 
-/// Findings as lines, each with its advice.
-pub(super) fn show_findings(findings: &[Finding]) -> String {
-    findings.iter().map(show_finding).collect()
-}
-
-fn show_finding(Finding { text, advice }: &Finding) -> String {
-    match &**advice {
-        "" => format!("- {}\n", field(text)),
-        _ => format!("- {}\n  {advice}\n", field(text)),
-    }
-}
-
-/// The findings, or a sentence if there are none, and then the details.
-fn report(findings: &[Finding], otherwise: &str, details: &[String]) -> String {
-    let head = if findings.is_empty() { format!("{otherwise}\n") } else { show_findings(findings) };
+/// The findings of a page, or a sentence if there are none, and then the details.
+fn report(found: &Diagnostics, page: Page, otherwise: &str, details: &[String]) -> String {
+    let findings = found.health.findings_on(page);
+    let head = if findings.is_empty() { format!("{otherwise}\n") } else { show_findings(&findings, page) };
     details.iter().fold(head, |text, part| format!("{text}\n{part}\n"))
 }
 
@@ -164,12 +155,12 @@ fn or_unknown(value: Option<impl ToString>) -> String {
 }
 
 pub(super) fn consumers(args: &ConsumersArgs, format: Option<Format>) -> Result<(), Failure> {
-    run(&args.admin, SystemTime::now(), format, &|found| {
+    run(Page::Consumers, &args.admin, SystemTime::now(), format, &|found| {
         let Diagnostics { mut consumers, omitted_consumers, leaderless, silent_nodes, .. } = found;
         consumers.retain(|read| args.name.as_ref().is_none_or(|name| *name == read.name));
         let is_complete = omitted_consumers == 0 && leaderless.is_empty() && silent_nodes.is_empty();
 
-        let mut text = match &args.name {
+        let text = match &args.name {
             Some(name) if consumers.is_empty() && is_complete => {
                 return Err(Failure::refused(format!("no consumer named {name:?} reads a topic")));
             }
@@ -177,16 +168,6 @@ pub(super) fn consumers(args: &ConsumersArgs, format: Option<Format>) -> Result<
             Some(_) => partitions_table(&consumers),
             None => consumers_table(&consumers),
         };
-
-        if omitted_consumers > 0 {
-            text += &format!(
-                "\nincomplete: {} with less lag, which `cursors list` shows",
-                count(omitted_consumers, "cursor")
-            );
-        }
-        if !leaderless.is_empty() {
-            text += &format!("\nincomplete: no leader for {}", leaderless.join(", "));
-        }
 
         let json = json!({ "consumers": consumers, "omitted": omitted_consumers, "leaderless": leaderless });
         Ok(Answer { json, text })
@@ -223,14 +204,14 @@ fn lag_cell(lag: Option<u64>, max_lag: Option<u64>) -> String {
 
 pub(super) fn latency(args: &LatencyArgs, format: Option<Format>) -> Result<(), Failure> {
     const STAGES: [&str; 6] = ["command", "queue", "majority", "apply", "sync", "round-trip"];
-    run(&args.admin, SystemTime::now(), format, &|mut found| {
+    run(Page::Latency, &args.admin, SystemTime::now(), format, &|mut found| {
         found.latencies.sort_by_key(|latency| STAGES.iter().position(|stage| *stage == latency.stage));
 
         // The stages `command` and `majority` consist of the other ones.
         let parts = found.latencies.iter().filter(|latency| !["command", "majority"].contains(&&*latency.stage));
         let verdict = match parts.max_by(|one, other| one.p99_seconds.total_cmp(&other.p99_seconds)) {
             Some(most) => format!(
-                "no disk or link is slow now. The highest p99 is {} on node {}: {}",
+                "the highest p99 is {} on node {}: {}. Nothing is slow often enough for a warning",
                 stage_name(most),
                 most.node,
                 show_seconds(most.p99_seconds)
@@ -239,7 +220,7 @@ pub(super) fn latency(args: &LatencyArgs, format: Option<Format>) -> Result<(), 
         };
 
         let rows = table(&["stage", "node", "count", "p50", "p99", "now"], found.latencies.iter().map(latency_row));
-        let text = report(&found.slow_parts(), &verdict, &[rows]);
+        let text = report(&found, Page::Latency, &verdict, &[rows]);
         Ok(Answer { json: json!({ "latencies": found.latencies }), text })
     })
 }
@@ -258,7 +239,7 @@ fn latency_row(latency: &StageLatency) -> Vec<String> {
 }
 
 pub(super) fn disks(args: &DisksArgs, format: Option<Format>) -> Result<(), Failure> {
-    run(&args.admin, SystemTime::now(), format, &|found| {
+    run(Page::Disks, &args.admin, SystemTime::now(), format, &|found| {
         let mut largest = BTreeMap::<&str, &TopicUsage>::new();
         for topic in found.disks.iter().flat_map(|disk| &disk.topics) {
             let known = largest.entry(&topic.topic).or_insert(topic);
@@ -273,11 +254,12 @@ pub(super) fn disks(args: &DisksArgs, format: Option<Format>) -> Result<(), Fail
             table(&["node", "free", "topics", "growth a day", "measured over", "full in"], disk_rows),
             table(&["topic", "largest size on a node", "growth a day", "grows up to"], topic_rows),
         ];
-        let text = report(
-            &found.filling_disks(),
-            "no disk will be full within a week, if each topic grows like this up to its retention",
-            &tables,
-        );
+        let verdict = if found.health.gaps_on(Page::Disks).is_empty() {
+            "no disk will be full within a week, if its topics and other files grow like this"
+        } else {
+            "it is not known for every disk whether it fills"
+        };
+        let text = report(&found, Page::Disks, verdict, &tables);
         Ok(Answer { json: json!({ "disks": found.disks }), text })
     })
 }
@@ -290,7 +272,8 @@ fn disk_row(disk: &DiskUsage) -> Vec<String> {
         show_growth(disk.topics.iter().map(|topic| topic.bytes_per_day).fold(0, i64::saturating_add)),
         show_seconds(disk.observed_seconds as f64),
         match disk.seconds_left {
-            None => "never".into(),
+            None if disk.is_measured() => "never".into(),
+            None => "unknown".into(),
             Some(0) => "now".into(),
             Some(left) => show_seconds(left as f64),
         },
@@ -307,14 +290,16 @@ fn show_growth(bytes_per_day: i64) -> String {
 }
 
 pub(super) fn backups(args: &BackupsArgs, format: Option<Format>) -> Result<(), Failure> {
-    run(&args.admin, SystemTime::now(), format, &|found| {
+    run(Page::Backups, &args.admin, SystemTime::now(), format, &|found| {
         let headings = ["began", "state", "size", "new", "took", "destination", "detail"];
         let rows = found.backups.iter().map(backup_row);
         let runs = Vec::from_iter((!found.backups.is_empty()).then(|| table(&headings, rows)));
 
-        let age = found.backups.iter().find(|run| run.state == "complete").map_or(0, |run| run.age_seconds);
-        let verdict = format!("the last complete backup is {} old", show_seconds(age as f64));
-        let text = report(&found.old_backup(), &verdict, &runs);
+        let verdict = match found.backups.iter().find(|run| run.state == "complete") {
+            Some(run) => format!("the last complete backup is {} old", show_seconds(run.age_seconds as f64)),
+            None => "there is no complete backup".to_owned(),
+        };
+        let text = report(&found, Page::Backups, &verdict, &runs);
         Ok(Answer { json: json!({ "backups": found.backups }), text })
     })
 }
@@ -327,18 +312,17 @@ fn backup_row(run: &Backup) -> Vec<String> {
 }
 
 pub(super) fn elections(args: &ElectionsArgs, format: Option<Format>) -> Result<(), Failure> {
-    run(&args.admin, args.since, format, &|found| {
+    run(Page::Elections, &args.admin, args.since, format, &|found| {
         let since = humantime::format_rfc3339_seconds(args.since.max(SystemTime::UNIX_EPOCH));
         let headings = ["time", "partition", "term", "leader", "without a leader", "reason"];
         let text = match &found.elections[..] {
             [] => format!("no change of leader since {since}"),
             all => {
-                let faults = found.failed_leaders().into_iter().map(|finding| Finding::new(finding.text, ""));
                 let verdict = match all.iter().find(|election| election.previous.is_none()) {
                     Some(start) => format!("partitions were down until {}: the logs of their nodes say why", start.at),
                     None => format!("no fault has cost a leader since {since}"),
                 };
-                report(&faults.collect::<Vec<_>>(), &verdict, &[table(&headings, all.iter().map(election_row))])
+                report(&found, Page::Elections, &verdict, &[table(&headings, all.iter().map(election_row))])
             }
         };
         Ok(Answer { json: json!({ "elections": found.elections }), text })

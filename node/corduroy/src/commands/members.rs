@@ -229,7 +229,7 @@ fn describe_services(cluster: &ClusterStatus) -> Option<String> {
 }
 
 /// How many partitions move, such as `4 partitions move`. `None`: none does.
-pub(super) fn describe_moves(cluster: &ClusterStatus) -> Option<String> {
+fn describe_moves(cluster: &ClusterStatus) -> Option<String> {
     let led = u32::try_from(cluster.moves.len()).unwrap_or(u32::MAX);
     match cluster.pending_moves.max(led) {
         0 => None,

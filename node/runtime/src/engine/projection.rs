@@ -277,6 +277,7 @@ where
             };
 
             errors.increment(1);
+            services.loops().record_failure(format!("projection {}", P::NAME));
             tracing::warn!(projection = P::NAME, error, "a projection has failed, and will be opened again");
             reporter.report(true, format!("retries after an error: {error}"));
             sleep(pauses.next_pause()).await;

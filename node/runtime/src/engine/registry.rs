@@ -240,6 +240,11 @@ impl Registry {
         self.loops.status()
     }
 
+    /// See [`LoopMonitor::failed_loops`].
+    pub(crate) fn failed_loops(&self) -> Vec<String> {
+        self.loops.failed_loops()
+    }
+
     /// See [`LoopMonitor::take_missed_events`].
     pub(crate) fn take_missed_events(&self) -> Vec<(&'static str, String)> {
         self.loops.take_missed_events()

@@ -8,7 +8,7 @@ pub(crate) mod alerts;
 // What one node knows of consumers, growth, elections and backups.
 pub(crate) mod diagnostics;
 
-// The report and the warnings of `status`, for the whole cluster.
+// The report and the conditions of `status`, for the whole cluster.
 pub mod status;
 
 // What a change of a topic deletes.

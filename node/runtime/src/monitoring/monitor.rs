@@ -32,10 +32,10 @@ impl Monitor {
     pub(crate) fn new(guard: Arc<Guard>, services: Services, metrics: Metrics) -> Self {
         Monitor {
             life: guard.life.clone(),
+            observations: Observations::new(guard.keys.is_none()),
             guard,
             services,
             metrics,
-            observations: Observations::default(),
             pending_alerts: PendingAlerts::default(),
             errors: Mutex::default(),
             was_ready: AtomicBool::new(false),
@@ -48,6 +48,14 @@ impl Monitor {
 
     /// Reports that a problem has occurred `count` times on this node. `service` is empty if the problem belongs to none.
     pub(crate) fn alert(&self, kind: AlertKind, service: &str, text: String, count: u64) {
+        let uptime = self.life.uptime();
+        match kind {
+            AlertKind::Request => self.observations.note_error("a request was answered with 500", uptime),
+            AlertKind::MissedEvents => self.observations.note_error("a webhook has missed deleted events", uptime),
+            // `status` sees these in the present state of the node.
+            AlertKind::DeadLetter | AlertKind::Loop | AlertKind::Node | AlertKind::ClusterKey => {}
+        }
+
         self.pending_alerts.add(self.life.node(), kind, service, text, count);
     }
 }

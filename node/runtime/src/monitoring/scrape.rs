@@ -3,31 +3,38 @@ use crate::{
     engine::registry::Registry,
     monitoring::{
         monitor::Monitor,
-        status::{Consumer, ConsumerLag},
+        status::{ClusterReport, Condition, Consumer, ConsumerLag, Health, RECENT, unix_micros},
     },
     telemetry::{Gauge, catalog::*, recorder_of},
 };
 use corduroy_log::{Log, Member, MemberState, telemetry::Recorder};
-use corduroy_proto::v1::{BackupState, NodeDiagnostics};
+use corduroy_proto::v1::{BackupState, NodeDiagnostics, NodeStatusResponse};
+use std::time::SystemTime;
 
 /// Consumers with series of their own, at most. Clients choose the names of cursors. The others are summed up.
 const MAX_CONSUMERS: usize = 500;
 
-/// The metrics in the Prometheus text format, with these gauges of the program.
-pub(crate) async fn render(monitor: &Monitor, of_program: Vec<Gauge>) -> String {
+/// The metrics in the Prometheus text format, with these gauges of the program. `status` is that of this node.
+pub(crate) async fn render(monitor: &Monitor, status: NodeStatusResponse, of_program: Vec<Gauge>) -> String {
     // A recorder for this scrape alone, so that what is gone, such as a deleted topic, is not reported.
     let current = recorder_of(monitor.life.node());
     let to = Recorder::new(current.clone());
     to.describe(ALL);
 
-    to.gauge(&READY, &[]).set(f64::from(monitor.is_ready()));
+    to.gauge(&READY, &[]).set(f64::from(status.ready));
     to.gauge(&UPTIME, &[]).set(monitor.life.uptime());
+
+    let now = SystemTime::now();
+    let mut seen = None;
     if let Some(log) = monitor.life.opened() {
         log.report_gauges(&to);
         to.gauge(&MISSING_REPLICAS, &[]).set(missing_replicas(log) + monitor.registry().unplaced_replicas(log));
-        let diagnostics = monitor.observations.diagnose(log, &monitor.services, monitor.life.uptime(), u64::MAX).await;
+        let since = unix_micros(now - RECENT);
+        let diagnostics = monitor.observations.diagnose(log, &monitor.services, monitor.life.uptime(), since).await;
+        seen = Some(diagnostics.clone());
         report_diagnostics(diagnostics, &to);
     }
+    report_conditions(ClusterReport::of_node(status, seen, unix_micros(now)).health(), &to);
     report_services(monitor.registry(), &to);
 
     metrics::with_local_recorder(&*current, || {
@@ -44,6 +51,14 @@ pub(crate) async fn render(monitor: &Monitor, of_program: Vec<Gauge>) -> String 
     });
 
     monitor.metrics.render() + &current.handle().render()
+}
+
+/// Every condition has a series, so that a rule can ask whether all nodes agree.
+fn report_conditions(health: &Health, to: &Recorder) {
+    for &condition in Condition::ALL {
+        let holds = health.conditions.iter().any(|finding| finding.condition == condition);
+        to.gauge(&CONDITION, &[condition.id(), condition.severity().as_str()]).set(f64::from(holds));
+    }
 }
 
 fn report_diagnostics(NodeDiagnostics { consumers, disk, backups, detours, .. }: NodeDiagnostics, to: &Recorder) {
@@ -77,6 +92,7 @@ fn limit_series(mut consumers: Vec<Consumer<'_>>) -> Vec<Consumer<'_>> {
             name: "*",
             topic: "*",
             lag: others.iter().filter_map(|other| other.lag).reduce(u64::saturating_add),
+            max_lag: None,
             lag_seconds: others.iter().filter_map(|other| other.lag_seconds).reduce(f64::max),
             missed: others.iter().map(|other| other.missed).fold(0, u64::saturating_add),
         });

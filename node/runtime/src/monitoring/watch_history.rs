@@ -18,7 +18,7 @@ pub(crate) async fn watch(monitor: Arc<Monitor>) {
         let is_last = timeout(INTERVAL, monitor.life.stopping()).await.is_ok();
         if let Some(log) = monitor.life.opened() {
             // Until the node is ready, topics seem to grow because their partitions are being opened.
-            if monitor.was_ready.load(Ordering::Relaxed) {
+            if monitor.was_ready.load(Ordering::Relaxed) || monitor.is_ready() {
                 observations.sample_sizes(log, monitor.life.uptime());
             }
 

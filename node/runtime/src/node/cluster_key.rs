@@ -41,6 +41,7 @@ pub(crate) async fn watch(monitor: Arc<Monitor>, security: Arc<Security>) -> Res
             tracing::warn!("{text}");
             monitor.alert(AlertKind::ClusterKey, "", text, 1);
         }
+        monitor.observations.set_key_problem(problem.clone());
         reported = problem;
 
         tokio::select! {

@@ -48,12 +48,14 @@ corduroy_log::declare_metrics! {
     LAST_BACKUP_TIME: Gauge "corduroy_last_backup_timestamp_seconds" [];
     /// Size of that backup.
     LAST_BACKUP_BYTES: Gauge "corduroy_last_backup_bytes" [];
-    /// Until this node refuses appends, if its topics grow as in the last hour, up to their retentions. Absent: never.
+    /// Until this node refuses appends, if its topics and other files grow as in the last hour. Absent: never.
     DISK_FULL_SECONDS: Gauge "corduroy_disk_full_in_seconds" [];
     /// Replicas of the cluster on nodes that this node does not reach, or on no node.
     MISSING_REPLICAS: Gauge "corduroy_missing_replicas" [];
     /// 1 for each peer that this node reaches only through another node.
     BROKEN_LINK: Gauge "corduroy_broken_link" [peer];
+    /// 1 while this node sees a condition of `status`, otherwise 0. `severity` is `problem` or `warning`.
+    CONDITION: Gauge "corduroy_condition" [condition, severity];
     /// 1 while this node should get traffic.
     READY: Gauge "corduroy_ready" [];
     /// Since the process started the node.

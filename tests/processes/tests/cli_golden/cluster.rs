@@ -39,8 +39,7 @@ fn up_starts_a_cluster_that_status_shows_and_ctrl_c_stops() {
         concat!(
             r#"{{"nodes":[{},{},{}],"partitions":[{{"topic":"_cluster","partition":0,"leader":{},"term":{},"#,
             r#""replicas":[1,2,3],"startOffset":0,"endOffset":3}}],"subscriptions":[],"pendingMoves":0,"moves":[],"#,
-            r#""services":[],"hold":null,"brokenLinks":[],"stoppedServices":[]}}"#,
-            "\n"
+            r#""services":[],"hold":null"#
         ),
         node(1),
         node(2),
@@ -63,7 +62,9 @@ fn up_starts_a_cluster_that_status_shows_and_ctrl_c_stops() {
         if nodes.iter().all(|node| node["views"] == expected) { Ok(()) } else { Err(status.to_string()) }
     });
     let without_addresses = isolated_command(CORDUROY).arg("status").current_dir(up.dir()).output().expect("it runs");
-    assert!(without_addresses.stdout.starts_with(b"healthy: "), "{without_addresses:?}");
+    // A busy machine may cause warnings, but none about backups.
+    let verdict = String::from_utf8_lossy(&without_addresses.stdout);
+    assert!(without_addresses.status.success() && !verdict.contains("backup"), "{without_addresses:?}");
     let text = up.ok(&["status", "--all"]);
     assert!(text.contains("http://HTTP2") && text.contains("_cluster/0") && text.contains("ready"), "{text}");
 
@@ -116,7 +117,10 @@ fn up_reports_killed_node_and_the_others_continue() {
     assert!(second.contains("\"offset\":1") && second.contains("after"), "expected the record at offset 1: {second}");
     assert!(follower.wait().expect("it ends").success());
 
-    let status = up.json(&["status", "--format", "json"]);
+    let status: Value = serde_json::from_str(&up.failing_status("json")).expect("JSON");
+    let first = &status["conditions"][0];
+    assert!(status["verdict"] == "not-healthy" && first["condition"] == "node-down", "{status}");
+    assert!(first["nodes"][0] == leader && status["unknown"][0]["subject"] == "node", "{status}");
     let dead = &status["nodes"][leader - 1];
     assert_eq!((&dead["id"], &dead["pid"], &dead["ready"]), (&Value::from(leader), &Value::Null, &Value::Bool(false)));
     assert_ne!(status["partitions"][1]["leader"], Value::from(leader), "{status}");
@@ -137,7 +141,7 @@ fn node_without_majority_is_not_ready() {
         other => Err(format!("{other:?}")),
     });
     assert!(text.starts_with("[-] _cluster/0: ") && text.ends_with("not ready\n"), "{text}");
-    let text = up.ok(&["status"]);
+    let text = up.failing_status("text");
     assert!(text.contains("\n- node 3: _cluster/0: ") && !text.contains("not ready: "), "{text}");
     assert_eq!(ask("/livez"), Ok((200, "ok\n".to_owned())));
     let (code, problem) = ask("/nothing").expect("it answers");
@@ -148,6 +152,10 @@ fn node_without_majority_is_not_ready() {
     assert!(metrics.contains("corduroy_pending_moves{node=\"3\"} 0\n"), "{metrics}");
     let missing = metrics.lines().find_map(|line| line.strip_prefix("corduroy_missing_replicas{node=\"3\"} "));
     assert!(missing.is_some_and(|missing| missing != "0"), "{metrics}");
+    for (condition, value) in [("node-down", " 1"), ("node-not-ready", " 1"), ("dead-letters", " 0")] {
+        let series = metrics.lines().find(|line| line.contains(&format!("condition=\"{condition}\"")));
+        assert!(series.is_some_and(|line| line.ends_with(value)), "{condition}: {metrics}");
+    }
 }
 
 #[test]

@@ -76,6 +76,15 @@ impl Up {
         self.normalize(&expect(self.command(arguments).output().expect("it runs"), code, arguments).stderr)
     }
 
+    /// Runs `status` on a cluster that is not healthy. Returns its unchanged output.
+    #[track_caller]
+    pub fn failing_status(&self, format: &str) -> String {
+        let arguments = ["status", "--format", format];
+        let output = expect(self.command(&arguments).output().expect("it runs"), 1, &arguments);
+        assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+        String::from_utf8(output.stdout).expect("UTF-8")
+    }
+
     /// Runs a command that must succeed and print JSON. Returns the unchanged value.
     pub fn json(&self, arguments: &[&str]) -> Value {
         let output = expect(self.command(arguments).output().expect("it runs"), 0, arguments);
@@ -148,8 +157,9 @@ fn replace_times(text: &str) -> String {
     replaced
 }
 
-/// Removes the fields of `status --format json` that change at any time: `clock`, `disk` and `views`.
+/// Removes the fields of `status --format json` that change at any time: `clock`, `disk`, `views`, and all from `brokenLinks` on.
 pub fn without_changing_fields(json: &str) -> String {
+    let (json, _) = json.split_once(r#","brokenLinks":"#).expect("it has that field");
     let json = without(r#","clock":{"#, '}', json);
     without(r#","disk":{"#, '}', &without(r#","views":["#, ']', &json))
 }

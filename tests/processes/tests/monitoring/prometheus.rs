@@ -57,9 +57,9 @@ impl Prometheus {
         }
     }
 
-    /// Waits until an alert fires, with further label matchers.
-    pub async fn fires(&self, alert: &str, labels: &str) {
-        let query = format!("ALERTS{{alertstate='firing', alertname='{alert}', {labels}}}");
+    /// Waits until an alert fires.
+    pub async fn fires(&self, alert: &str) {
+        let query = format!("ALERTS{{alertstate='firing', alertname='{alert}'}}");
         self.wait_until(&query, |series| !series.is_empty()).await;
     }
 

@@ -1,15 +1,16 @@
-//! The page "Nodes": the state of each node, the leader of each partition, and the partitions that are being moved.
+//! The page "Nodes": the verdict of `status`, the state of each node, the leader of each partition, and the partitions that are being moved.
 use super::{
+    diagnostics::{Findings, severity_class},
     format::{self, Count},
     page_request::PageRequest,
 };
-use crate::monitoring::status::{Consumer, Diagnostics, Finding};
+use crate::monitoring::status::{Consumer, Diagnostics, Finding, Health, Page as StatusPage, Verdict};
 use askama::Template;
-use axum::{http::Method, response::Response};
+use axum::response::Response;
 use corduroy_client::MoveView;
 use futures::future;
 use humantime::{FormattedDuration, format_duration};
-use serde::{Deserialize, de::IgnoredAny};
+use serde::Deserialize;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The parts of the response of `GET /_corduroy/cluster` that pages show.
@@ -20,6 +21,8 @@ struct Cluster {
     partitions: Vec<Partition>,
     pending_moves: u32,
     moves: Vec<Move>,
+    #[serde(flatten)]
+    health: Health,
 }
 
 #[derive(Deserialize)]
@@ -38,8 +41,6 @@ struct Node {
     pid: Option<u32>,
     ready: bool,
     disk: Option<Disk>,
-    clock: Option<Clock>,
-    views: Vec<View>,
 }
 
 #[derive(Deserialize)]
@@ -48,18 +49,6 @@ struct Disk {
     space: String,
     free_bytes: u64,
     total_bytes: u64,
-}
-
-#[derive(Deserialize)]
-struct Clock {
-    wrong: bool,
-}
-
-#[derive(Deserialize)]
-struct View {
-    view: String,
-    state: String,
-    behind: Count,
 }
 
 /// A partition whose replicas are being moved.
@@ -107,69 +96,58 @@ struct Page {
     pending_moves: u32,
     /// The pending moves whose partitions have a leader, and how long each has taken.
     moves: Vec<(MoveView, FormattedDuration)>,
-    /// The largest number of unread records of any consumer.
-    lag: Count,
+    /// The largest number of unread records of any consumer. `None`: that of some consumer is unknown.
+    lag: Option<Count>,
     /// Number of records that were ever appended. A script in the page computes the append rate from it.
     appended: u64,
     /// The sum of the stages of a commit at their 99th percentiles, on the slowest node. `None`: there were no commits.
     commit_seconds: Option<f64>,
-    warnings: Vec<Finding>,
-    /// Whether the principal may see dead letters.
-    shows_dead_letters: bool,
-    /// `None`: a node that would know is unreachable.
-    dead_letters: Option<usize>,
+    health: Health,
+    /// `None`: a partition has no leader that answers.
+    dead_letters: Option<u64>,
 }
 
 /// A topic, and the replicas on each node.
 struct Topic {
     name: String,
     records: Count,
-    /// One list per node, in the order of [`Page::nodes`].
-    roles: Vec<Vec<Replica>>,
+    partitions: usize,
+    /// One per node, in the order of [`Page::nodes`].
+    roles: Vec<Roles>,
     /// Partitions without a leader.
     leaderless: Vec<u32>,
 }
 
-struct Replica {
-    partition: u32,
-    is_leader: bool,
+/// The numbers of the partitions of a topic that a node leads and follows.
+struct Roles {
+    leads: usize,
+    follows: usize,
 }
 
 pub(super) async fn page(request: PageRequest) -> Response {
     let content = async {
-        // Without this check, each update of the page would be a refused request in the audit log.
-        let shows_dead_letters = request.may(Method::GET, "/_corduroy/dead-letters").await;
-        let dead_letters = async {
-            // Fails while a node that has dead letters is unreachable.
-            if shows_dead_letters {
-                request.get_stale::<Vec<IgnoredAny>>("/_corduroy/dead-letters").await.ok()
-            } else {
-                None
-            }
-        };
-
-        let (cluster, diagnostics, dead_letters) =
-            future::join3(request.get("/_corduroy/cluster"), request.get("/_corduroy/diagnostics"), dead_letters).await;
-        Ok(Page::new(cluster?, &diagnostics?, shows_dead_letters, dead_letters.map(|letters| letters.len())))
+        let (cluster, diagnostics) =
+            future::join(request.get("/_corduroy/cluster"), request.get("/_corduroy/diagnostics")).await;
+        Ok(Page::new(cluster?, &diagnostics?))
     };
     request.show("Nodes", content.await)
 }
 
 impl Page {
-    fn has_dead_letters(&self) -> bool {
-        self.dead_letters.is_some_and(|count| count > 0)
-    }
-
-    fn new(cluster: Cluster, diagnostics: &Diagnostics, shows_dead_letters: bool, dead_letters: Option<usize>) -> Self {
-        let Cluster { nodes, partitions, pending_moves, moves } = cluster;
+    fn new(cluster: Cluster, diagnostics: &Diagnostics) -> Self {
+        let Cluster { nodes, partitions, pending_moves, moves, health } = cluster;
         // The partition of the cluster map is not counted, as in the count of each node.
         let counted = || partitions.iter().filter(|partition| partition.topic != corduroy_log::CLUSTER_TOPIC);
-        let lag = Consumer::all(&diagnostics.consumers).iter().filter_map(|consumer| consumer.lag).max().unwrap_or(0);
+
+        let is_complete = diagnostics.leaderless.is_empty();
+        let lag =
+            Consumer::all(&diagnostics.consumers).iter().try_fold(0, |most, consumer| Some(consumer.lag?.max(most)));
+        let dead_letters = diagnostics.backlogs.iter().map(|backlog| backlog.dead_letters).sum();
 
         Page {
             appended: counted().map(|partition| partition.end_offset).fold(0, u64::saturating_add),
             commit_seconds: nodes.iter().filter_map(|node| slow_commit_seconds(node, diagnostics)).reduce(f64::max),
-            warnings: diagnostics.warnings(),
+            health,
             ready: nodes.iter().filter(|node| node.ready).count(),
             with_leader: counted().filter(|partition| partition.leader.is_some()).count(),
             partitions: counted().count(),
@@ -177,10 +155,39 @@ impl Page {
             nodes,
             pending_moves,
             moves: moves.into_iter().map(with_duration).collect(),
-            lag: Count(lag),
-            shows_dead_letters,
-            dead_letters,
+            lag: lag.filter(|_| is_complete).map(Count),
+            dead_letters: is_complete.then_some(dead_letters),
         }
+    }
+
+    fn findings(&self) -> Findings<'_> {
+        Findings { health: &self.health, page: StatusPage::Nodes }
+    }
+
+    fn has_dead_letters(&self) -> bool {
+        self.dead_letters.is_some_and(|count| count > 0)
+    }
+
+    /// The CSS class for the verdict.
+    fn verdict_class(&self) -> &'static str {
+        match self.health.verdict {
+            Verdict::Healthy => "good",
+            Verdict::NeedsAttention => "warn",
+            Verdict::NotHealthy => "bad",
+        }
+    }
+
+    /// One finding for each condition that a node has, the problems first.
+    fn findings_of(&self, node: &Node) -> Vec<&Finding> {
+        let mut findings =
+            Vec::from_iter(self.health.conditions.iter().filter(|finding| finding.nodes.contains(&node.id)));
+        findings.dedup_by_key(|finding| finding.condition);
+        findings
+    }
+
+    /// The CSS class for the state of a node.
+    fn node_class(&self, node: &Node) -> &'static str {
+        self.findings_of(node).first().map_or("good", |finding| severity_class(finding))
     }
 }
 
@@ -212,24 +219,51 @@ impl Topic {
         Topic {
             name,
             records: Count(records.sum()),
-            roles: nodes.iter().map(|node| replicas_on(node, partitions)).collect(),
+            partitions: partitions.len(),
+            roles: nodes.iter().map(|node| roles_of(node, partitions)).collect(),
             leaderless: leaderless.map(|partition| partition.partition).collect(),
         }
     }
 }
 
-/// The replicas that a node has of these partitions.
-fn replicas_on(node: &Node, partitions: &[Partition]) -> Vec<Replica> {
-    partitions
-        .iter()
-        .filter(|partition| partition.replicas.contains(&node.id))
-        .map(|partition| Replica { partition: partition.partition, is_leader: partition.leader == Some(node.id) })
-        .collect()
+fn roles_of(node: &Node, partitions: &[Partition]) -> Roles {
+    let hosted = partitions.iter().filter(|partition| partition.replicas.contains(&node.id));
+    let leads = hosted.clone().filter(|partition| partition.leader == Some(node.id)).count();
+    Roles { leads, follows: hosted.count() - leads }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::monitoring::status::{ClusterReport, Condition, Severity, tests::Reports};
+
+    /// The page for a report, by way of the JSON that the routes return.
+    fn render(report: &ClusterReport) -> String {
+        let json = serde_json::to_string(&report.status()).expect("serializable");
+        Page::new(serde_json::from_str(&json).expect("valid"), &report.diagnostics).render().expect("a page")
+    }
+
+    #[test]
+    fn page_shows_each_condition_with_its_severity_and_a_link() {
+        let healthy = render(&Reports::healthy().of_cluster());
+        assert!(healthy.contains(r#"class="verdict good">healthy: "#), "{healthy}");
+        assert_eq!(healthy.matches(r#"class="state good">ready"#).count(), 3, "{healthy}");
+
+        for &condition in Condition::ALL {
+            let report = Reports::with(condition).of_cluster();
+            let page = render(&report);
+            let class = if condition.severity() == Severity::Problem { "bad" } else { "warn" };
+            let expected = [
+                format!(r#"class="verdict {class}">"#),
+                format!(r#"class="finding {class}" id="{}">"#, condition.id()),
+                format!(r#"href="/_corduroy/console{}">Show "#, condition.page().path()),
+            ];
+            assert_eq!(expected.iter().find(|text| !page.contains(*text)), None, "{page}");
+
+            let at_fault = report.health().conditions[0].nodes.len();
+            assert_eq!(page.matches(r#"class="state good">ready"#).count(), 3 - at_fault, "{page}");
+        }
+    }
 
     /// The offsets are those that another node has reported.
     #[test]
@@ -250,11 +284,11 @@ mod tests {
             ],
             "partitions": [], "pendingMoves": 2,
             "moves": [{"topic": "order", "partition": 1, "from": [1, 3], "to": [1, 5], "copied": 30, "entries": 40,
-                       "sinceMillis": 65000, "waitsFor": "the disk of node 5 is full"}]
+                       "sinceMillis": 65000, "waitsFor": "the disk of node 5 is full"}],
+            "verdict": "not-healthy", "summary": "", "conditions": [], "unknown": []
         }"#;
-        let page = Page::new(serde_json::from_str(json).expect("valid"), &Diagnostics::default(), false, None)
-            .render()
-            .expect("a page");
+        let page =
+            Page::new(serde_json::from_str(json).expect("valid"), &Diagnostics::default()).render().expect("a page");
         for text in ["leaving", "replaced by node 5", "75 %", "1m 5s", "the disk of node 5 is full"] {
             assert!(page.contains(text), "{text:?} is missing in {page}");
         }

@@ -1,12 +1,14 @@
 //! The console page "Consumers", and the page of one consumer, which can reset its cursor (its offset, stored in the log).
 use super::{
-    PageError, format,
+    PageError,
+    diagnostics::Findings,
+    format,
     page_request::{FormToken, PageRequest, field},
     topics::RecordPage,
 };
 use crate::{
     api::http::escaped,
-    monitoring::status::{Consumer, ConsumerLag, Diagnostics},
+    monitoring::status::{Consumer, ConsumerLag, Diagnostics, Page},
     security::access::{Right, consumer_of},
 };
 use askama::Template;
@@ -18,7 +20,7 @@ use serde_json::json;
 #[template(path = "consumers.html")]
 struct Consumers<'a> {
     consumers: Vec<Consumer<'a>>,
-    leaderless: &'a [String],
+    findings: Findings<'a>,
 }
 
 impl Consumers<'_> {
@@ -43,7 +45,8 @@ struct Positions<'a> {
 pub(super) async fn page(request: PageRequest) -> Response {
     match request.get::<Diagnostics>("/_corduroy/diagnostics").await {
         Ok(all) => {
-            let page = Consumers { consumers: Consumer::all(&all.consumers), leaderless: &all.leaderless };
+            let findings = Findings { health: &all.health, page: Page::Consumers };
+            let page = Consumers { consumers: Consumer::all(&all.consumers), findings };
             request.show("Consumers", Ok(page))
         }
         Err(error) => request.show("Consumers", Err::<PageError, _>(error)),

@@ -1,6 +1,6 @@
 //! The pages "Latency", "Disks", "Elections" and "Backups". Each shows a part of `GET /_corduroy/diagnostics`.
 use super::{format, page_request::PageRequest};
-use crate::monitoring::status::{Diagnostics, Finding};
+use crate::monitoring::status::{Diagnostics, Finding, Health, Page, Severity};
 use askama::Template;
 use axum::response::Response;
 use jiff::{SignedDuration, Timestamp};
@@ -8,15 +8,64 @@ use jiff::{SignedDuration, Timestamp};
 /// Maximum number of elections that `elections.html` lists.
 const MAX_ELECTIONS: usize = 500;
 
-/// Defines the handler `$name` and the template struct `$page`. `$warnings` is the method of [`Diagnostics`] whose findings the page shows
-/// first. `$election_hours`: how far back it lists elections; 0 for pages without them.
+/// The findings and the gaps with which a page begins.
+#[derive(Template)]
+#[template(path = "findings.html")]
+pub(super) struct Findings<'a> {
+    pub(super) health: &'a Health,
+    pub(super) page: Page,
+}
+
+/// The findings of one condition.
+struct FindingGroup<'a> {
+    first: &'a Finding,
+    all: Vec<&'a Finding>,
+    /// Each advice once.
+    advice: Vec<&'a str>,
+}
+
+impl<'a> Findings<'a> {
+    fn groups(&self) -> Vec<FindingGroup<'a>> {
+        let group = |all: &[&'a Finding]| {
+            let mut advice: Vec<&str> = all.iter().map(|finding| finding.advice.as_str()).collect();
+            advice.retain(|advice| !advice.is_empty());
+            advice.dedup();
+            FindingGroup { first: all[0], all: all.to_vec(), advice }
+        };
+        self.health.findings_on(self.page).chunk_by(|one, other| one.condition == other.condition).map(group).collect()
+    }
+
+    fn gaps(&self) -> Vec<&'a str> {
+        self.health.gaps_on(self.page).into_iter().map(|gap| gap.text.as_str()).collect()
+    }
+
+    fn has_links(&self) -> bool {
+        self.page == Page::Nodes
+    }
+}
+
+/// The CSS class for a finding.
+pub(super) fn severity_class(finding: &Finding) -> &'static str {
+    match finding.severity {
+        Severity::Problem => "bad",
+        Severity::Warning => "warn",
+    }
+}
+
+/// Defines the handler `$name` and the template struct `$page`, which is named as its [`Page`].
+/// `$election_hours`: how far back it lists elections; 0 for pages without them.
 macro_rules! page {
-    ($name:ident, $page:ident, $title:literal, $template:literal, $warnings:ident, $election_hours:expr) => {
+    ($name:ident, $page:ident, $title:literal, $template:literal, $election_hours:expr) => {
         #[derive(Template)]
         #[template(path = $template)]
         struct $page {
-            warnings: Vec<Finding>,
             all: Diagnostics,
+        }
+
+        impl $page {
+            fn findings(&self) -> Findings<'_> {
+                Findings { health: &self.all.health, page: Page::$page }
+            }
         }
 
         pub(super) async fn $name(request: PageRequest) -> Response {
@@ -25,15 +74,15 @@ macro_rules! page {
                 Timestamp::now() - SignedDuration::from_hours($election_hours)
             );
             let all = request.get::<Diagnostics>(&path).await;
-            request.show($title, all.map(|all| $page { warnings: all.$warnings(), all }))
+            request.show($title, all.map(|all| $page { all }))
         }
     };
 }
 
-page!(latency, Latency, "Latency", "latency.html", slow_parts, 0);
-page!(disks, Disks, "Disks", "disks.html", filling_disks, 0);
-page!(elections, Elections, "Elections", "elections.html", failed_leaders, 7 * 24);
-page!(backups, Backups, "Backups", "backups.html", old_backup, 0);
+page!(latency, Latency, "Latency", "latency.html", 0);
+page!(disks, Disks, "Disks", "disks.html", 0);
+page!(elections, Elections, "Elections", "elections.html", 7 * 24);
+page!(backups, Backups, "Backups", "backups.html", 0);
 
 /// For the templates: a change of size, such as `+4.1 GB`.
 fn growth(bytes: &i64) -> String {

@@ -167,7 +167,7 @@ impl admin_server::Admin for AdminApi {
         if details {
             let NodeConfig { log, services, .. } = shared.config();
             found.settings = format!("{:?}\n{:?}\n{services:?}", log.limits, log.timing);
-            found.metrics = Box::pin(scrape::render(shared.monitor(), Vec::new())).await;
+            found.metrics = Box::pin(scrape::render(shared.monitor(), node_status(shared), Vec::new())).await;
         }
         Ok(Response::new(found))
     }
@@ -393,7 +393,7 @@ impl admin_server::Admin for AdminApi {
 }
 
 /// The status of this node. While the log is not open yet, the fields that come from the log are empty.
-fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
+pub(crate) fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
     let config = &shared.config().log;
     let checks = shared.monitor().checks();
     let log = shared.opened();

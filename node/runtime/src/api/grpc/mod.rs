@@ -15,7 +15,7 @@
 //! **Invariant**: errors of the log and of services get their gRPC codes and reasons in `failure.rs` only.
 
 mod access;
-mod admin;
+pub(super) mod admin;
 mod aggregates;
 mod append_stream;
 mod calls;

@@ -5,6 +5,7 @@
 use super::MakeGauges;
 use crate::{
     api::{
+        grpc::admin::node_status,
         http::{Conventions, Endpoint, Json, LIVENESS, READINESS, Routes, access::ReceivingNode, get},
         shared::Shared,
     },
@@ -113,7 +114,7 @@ async fn metrics(
     let of_program = join_all(gauges.iter().map(|gauges| gauges(shared.services()))).await.concat();
     (
         [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
-        scrape::render(shared.monitor(), of_program).await,
+        scrape::render(shared.monitor(), node_status(&shared), of_program).await,
     )
 }
 

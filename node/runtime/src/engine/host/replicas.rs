@@ -16,7 +16,7 @@ use corduroy_proto::runtime as pb;
 use imbl::OrdMap;
 use prost::Message as _;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, OnceLock},
     time::Duration,
 };
@@ -104,6 +104,10 @@ pub(crate) struct Backlog {
     pub(crate) service: &'static str,
     pub(crate) partition: u32,
     pub(crate) dead_letters: usize,
+    /// Inputs that wait behind dead letters.
+    pub(crate) blocked_inputs: usize,
+    /// Names of the effects that are retried.
+    pub(crate) failing_effects: BTreeSet<String>,
     pub(crate) oldest_dead_letter: Duration,
     pub(crate) oldest_due_timer: Duration,
     pub(crate) oldest_deferred_reply: Duration,
@@ -131,6 +135,15 @@ struct LedReplica {
     now: Timestamp,
 }
 
+/// The names of the effects that are retried. Only the head of each queue is searched, so that a scrape stays cheap.
+fn failing_effects(state: &State) -> BTreeSet<String> {
+    const SEARCHED: usize = 1000;
+    let failing = state
+        .effect_queues()
+        .filter_map(|(queue, timers)| timers.take(SEARCHED).any(|timer| timer.tries > 0).then(|| queue.effect.clone()));
+    failing.collect()
+}
+
 impl LedReplica {
     fn backlog(&self, keep: StateLimits) -> Backlog {
         let LedReplica { replica, now } = self;
@@ -143,6 +156,8 @@ impl LedReplica {
             service: replica.service.info().name,
             partition: replica.partition,
             dead_letters: state.letter_map().len(),
+            blocked_inputs: state.parked().map(|(_, inputs)| inputs.len()).sum(),
+            failing_effects: failing_effects(&state),
             oldest_dead_letter: age(state.letters().next().map(|letter| letter.first)),
             oldest_due_timer: age(effects.chain(state.next_due()).min()),
             oldest_deferred_reply: age(oldest_unanswered()),

@@ -21,6 +21,8 @@ use std::{
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before a loop that panicked is restarted. Doubles with every panic, up to `STALL_TIMEOUT`.
 const RESTART_PAUSE: Duration = Duration::from_millis(250);
+/// A failure of a loop is reported for this long. That is longer than an attempt of a projection may hang.
+const FAILURE_MEMORY: Duration = Duration::from_secs(120);
 
 /// Status of a loop.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +43,8 @@ pub struct LoopStatus {
 #[derive(Clone, Default)]
 pub struct LoopMonitor {
     loops: Arc<Mutex<BTreeMap<String, LoopState>>>,
+    /// When each loop has last failed.
+    failed_at: Arc<Mutex<BTreeMap<String, Instant>>>,
     /// Reports of missed events that have not become alerts yet: the service, and the text.
     missed: Arc<Mutex<Vec<(&'static str, String)>>>,
 }
@@ -113,9 +117,23 @@ impl LoopMonitor {
     /// Records that a loop has panicked and will be restarted.
     pub fn record_panic(&self, name: String, last_panic: String) {
         tracing::error!(name, last_panic, "a loop panicked and will be restarted");
+        self.record_failure(name.clone());
+
         let mut all = self.all();
         let failures = all.get(&name).map_or(0, |state| state.failures) + 1;
         all.insert(name, LoopState { reporter: None, failures, last_panic, is_down: true });
+    }
+
+    /// Records that a loop has failed, by a panic or an error, and begins again.
+    pub(crate) fn record_failure(&self, name: String) {
+        self.failed_at.lock().expect("the lock is not poisoned").insert(name, Instant::now());
+    }
+
+    /// The names of the loops that have failed in the last two minutes.
+    pub(crate) fn failed_loops(&self) -> Vec<String> {
+        let mut failed_at = self.failed_at.lock().expect("the lock is not poisoned");
+        failed_at.retain(|_, at| at.elapsed() < FAILURE_MEMORY);
+        failed_at.keys().cloned().collect()
     }
 
     /// Raises an alert, because a loop of a service has missed events that the retention of their topic deleted.
@@ -202,6 +220,7 @@ mod tests {
         assert_eq!(status(&loops), [(Some(true), "starting".into(), 1)]);
         drop(reporter);
         assert_eq!(status(&loops), [(None, "not running on this node".into(), 1)]);
+        assert_eq!(loops.failed_loops(), ["a"]);
     }
 
     #[test]

@@ -1,11 +1,15 @@
-//! The growth of the topics of a node, and the time until they fill its disk. Pure.
+//! The growth of the topics of a node and of other files, and the time until they fill its disk. Pure.
 use super::micros;
 use corduroy_log::{Retention, TopicSize, wal::DiskSpace};
-use corduroy_proto::v1::{DiskGrowth, TopicGrowth};
+use corduroy_proto::v1::{DiskGrowth, OtherFiles, TopicGrowth};
 use std::{collections::BTreeMap, time::Duration};
 
 /// Time between two samples. Growth is measured since the one before the last.
 const SAMPLE_INTERVAL: Duration = Duration::from_mins(30);
+/// The same for a second series of samples, which shows other files that fill the disk within minutes.
+const SHORT_INTERVAL: Duration = Duration::from_mins(1);
+/// Other files come and go. They count only if the room that is left is at most this many times what they have taken.
+const OTHER_FILES_FACTOR: u64 = 20;
 /// Growth is averaged over at least this time, so that a burst of appends right after the start is not extrapolated to a whole day.
 const MIN_OBSERVED: Duration = Duration::from_secs(60);
 const DAY: f64 = 86_400.0;
@@ -14,14 +18,37 @@ const MAX_DAYS: f64 = 36_500.0;
 
 type Sizes = BTreeMap<String, TopicSize>;
 
-/// The last two samples, oldest first.
+/// Two series of samples. Each has its last two, oldest first.
 #[derive(Default)]
-pub(super) struct Growth(Vec<Sample>);
+pub(super) struct Growth {
+    long: Vec<Sample>,
+    short: Vec<Sample>,
+}
 
 struct Sample {
     /// Uptime of the node when the sizes were measured.
     uptime: Duration,
     sizes: Sizes,
+    /// Free bytes of the file system.
+    free: u64,
+}
+
+impl Sample {
+    /// The free space that was lost since this sample, but not to topics. `None`: too little to matter.
+    fn other_files(&self, now: Duration, sizes: &Sizes, disk: &DiskSpace) -> Option<OtherFiles> {
+        let total = |sizes: &Sizes| sizes.values().map(bytes).sum::<u64>();
+        let of_topics = total(sizes).saturating_sub(total(&self.sizes));
+        let taken = self.free.saturating_sub(disk.free).saturating_sub(of_topics);
+
+        let observed = micros(now.saturating_sub(self.uptime).max(MIN_OBSERVED));
+        let matters = taken > 0 && taken >= disk.free.saturating_sub(disk.low) / OTHER_FILES_FACTOR;
+        matters.then_some(OtherFiles { bytes: taken, observed })
+    }
+}
+
+/// Seconds until other files have taken this many more bytes.
+fn seconds_to_take(other: &OtherFiles, room: u64) -> u64 {
+    (room as f64 / other.bytes as f64 * other.observed as f64 / 1e6).ceil() as u64
 }
 
 /// The settings of a topic that limit its size on one node.
@@ -41,10 +68,12 @@ fn on_disk(record_bytes: u64, size: &TopicSize) -> u64 {
 }
 
 impl Growth {
-    pub(super) fn sample(&mut self, now: Duration, sizes: impl FnOnce() -> Sizes) {
-        if self.0.last().is_none_or(|last| now >= last.uptime + SAMPLE_INTERVAL) {
-            self.0.drain(..self.0.len().saturating_sub(1));
-            self.0.push(Sample { uptime: now, sizes: sizes() });
+    pub(super) fn sample(&mut self, now: Duration, free: u64, sizes: impl Fn() -> Sizes) {
+        for (samples, interval) in [(&mut self.long, SAMPLE_INTERVAL), (&mut self.short, SHORT_INTERVAL)] {
+            if samples.last().is_none_or(|last| now >= last.uptime + interval) {
+                samples.drain(..samples.len().saturating_sub(1));
+                samples.push(Sample { uptime: now, sizes: sizes(), free });
+            }
         }
     }
 
@@ -56,7 +85,7 @@ impl Growth {
         disk: &DiskSpace,
         limits_of: impl Fn(&str) -> Option<TopicLimits>,
     ) -> Option<DiskGrowth> {
-        let before = self.0.first()?;
+        let before = self.long.first()?;
         let observed = now.saturating_sub(before.uptime);
 
         let mut topics = Vec::new();
@@ -68,12 +97,21 @@ impl Growth {
             topics.push(TopicGrowth { topic: topic.clone(), bytes: bytes(size), bytes_per_day, limit });
         }
 
-        let seconds_left = days_left(&topics, disk.free.saturating_sub(disk.low)).map(|days| (days * DAY) as u64);
+        let room = disk.free.saturating_sub(disk.low);
+        let by_topics = days_left(&topics, room).map(|days| (days * DAY) as u64);
+        let other_files = [&self.long, &self.short]
+            .into_iter()
+            .filter_map(|samples| samples.first()?.other_files(now, sizes, disk))
+            .min_by_key(|other| seconds_to_take(other, room))
+            .filter(|other| by_topics.is_none_or(|left| seconds_to_take(other, room) < left));
+
         Some(DiskGrowth {
             free_bytes: disk.free,
             total_bytes: disk.total,
+            low_bytes: disk.low,
             observed: micros(observed),
-            seconds_left,
+            seconds_left: other_files.map(|other| seconds_to_take(&other, room)).or(by_topics),
+            other_files,
             topics,
         })
     }
@@ -123,6 +161,7 @@ fn days_left(topics: &[TopicGrowth], room: u64) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use corduroy_log::wal::Space;
 
     #[test]
     fn topics_fill_the_disk_only_up_to_their_limits() {
@@ -141,9 +180,25 @@ mod tests {
             |log_bytes| Sizes::from([("clicks".into(), TopicSize { replicas: 1, log_bytes, ..TopicSize::default() })]);
         let mut growth = Growth::default();
         for minute in 0..=89 {
-            growth.sample(Duration::from_mins(minute), || sizes(minute));
+            growth.sample(Duration::from_mins(minute), 0, || sizes(minute));
         }
-        let kept: Vec<_> = growth.0.iter().map(|sample| sample.sizes["clicks"].log_bytes).collect();
+        let kept: Vec<_> = growth.long.iter().map(|sample| sample.sizes["clicks"].log_bytes).collect();
         assert_eq!(kept, [30, 60]);
+    }
+
+    #[test]
+    fn free_space_that_other_files_take_shortens_the_forecast() {
+        let mut growth = Growth::default();
+        for minute in 0..=50 {
+            growth.sample(Duration::from_mins(minute), 1300, Sizes::new);
+        }
+        let seconds_left = |free| {
+            let disk = DiskSpace { space: Space::Plenty, free, total: 2000, low: 200, resume: 250 };
+            let forecast = growth.forecast(Duration::from_secs(50 * 60 + 20), &Sizes::new(), &disk, |_| None);
+            forecast.expect("there are samples").seconds_left
+        };
+
+        assert_eq!([1400, 1300, 1280].map(seconds_left), [None; 3]);
+        assert_eq!(seconds_left(420), Some(20), "880 bytes in 80 s, and room for 220");
     }
 }

@@ -19,7 +19,7 @@ use self::{
     history::History,
 };
 use crate::{
-    engine::{calls::Services, leader::executor::aggregate_limit, registry::Registry},
+    engine::{calls::Services, host::Backlog, leader::executor::aggregate_limit, registry::Registry},
     groups,
     telemetry::catalog::COMMAND_SECONDS,
 };
@@ -30,6 +30,7 @@ use corduroy_log::{
 use corduroy_proto::v1;
 use std::{
     cmp::Reverse,
+    collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -41,6 +42,8 @@ const NEAR_LIMIT: f64 = 0.7;
 const MAX_NEAR_LIMITS: usize = 100;
 /// Bytes of the key of an aggregate that are reported.
 const MAX_KEY: usize = 200;
+/// An error is reported for this long.
+const ERROR_MEMORY: Duration = Duration::from_mins(10);
 
 /// What a node remembers between two requests for diagnostics.
 #[derive(Default)]
@@ -48,6 +51,11 @@ pub(crate) struct Observations {
     pub(crate) consumers: Consumers,
     growth: Mutex<Growth>,
     pub(crate) history: History,
+    /// The uptime at the last error of each kind.
+    errors: Mutex<BTreeMap<&'static str, Duration>>,
+    key_problem: Mutex<Option<String>>,
+    /// The node runs without a cluster key.
+    is_development: bool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -59,9 +67,41 @@ fn micros(time: Duration) -> u64 {
 }
 
 impl Observations {
-    /// Remembers the sizes of the topics, if that is due.
+    pub(crate) fn new(is_development: bool) -> Self {
+        Observations { is_development, ..Observations::default() }
+    }
+
+    /// Remembers the sizes of the topics and the free space, if that is due.
     pub(crate) fn sample_sizes(&self, log: &Log, uptime: Duration) {
-        lock(&self.growth).sample(uptime, || log.topic_sizes());
+        lock(&self.growth).sample(uptime, log.disk_space().free, || log.topic_sizes());
+    }
+
+    /// Remembers an error that leaves no other trace. `what`: its kind, as a clause.
+    pub(crate) fn note_error(&self, what: &'static str, uptime: Duration) {
+        lock(&self.errors).insert(what, uptime);
+    }
+
+    /// Remembers what is wrong with the cluster key or the certificate now.
+    pub(crate) fn set_key_problem(&self, problem: Option<String>) {
+        *lock(&self.key_problem) = problem;
+    }
+
+    fn node_state(&self, log: &Log, registry: &Registry, uptime: Duration) -> v1::NodeState {
+        let mut errors = lock(&self.errors);
+        errors.retain(|_, at| uptime < *at + ERROR_MEMORY);
+
+        let damage = log.damage();
+        v1::NodeState {
+            uptime: micros(uptime),
+            is_development: self.is_development,
+            disconnected: log.disconnected_peers().into_keys().collect(),
+            unplaced_replicas: registry.unplaced_replicas(log),
+            damage: damage.unrepaired.into_iter().next(),
+            repaired_entries: damage.repaired,
+            failed_loops: registry.failed_loops(),
+            recent_errors: errors.keys().map(|what| (*what).to_owned()).collect(),
+            key_problem: lock(&self.key_problem).clone(),
+        }
     }
 
     /// `elections_since`: in microseconds since 1970.
@@ -97,8 +137,20 @@ impl Observations {
             partition_mismatches: partition_mismatches(log, &services.registry),
             large_aggregates: large_aggregates(log, &services.registry),
             paused_services: log.paused_services(),
+            backlogs: services.registry.backlogs().into_iter().map(service_backlog).collect(),
+            state: Some(self.node_state(log, &services.registry, uptime)),
             ..v1::NodeDiagnostics::default()
         }
+    }
+}
+
+fn service_backlog(backlog: Backlog) -> v1::ServiceBacklog {
+    v1::ServiceBacklog {
+        service: backlog.service.into(),
+        dead_letters: backlog.dead_letters as u64,
+        blocked_inputs: backlog.blocked_inputs as u64,
+        failing_effects: backlog.failing_effects.into_iter().collect(),
+        overdue: micros(backlog.oldest_due_timer),
     }
 }
 
@@ -182,13 +234,21 @@ fn held_trim(partition: &Partition) -> Option<v1::HeldTrim> {
     }
 }
 
-fn stage_latency(Latency { metric, label, count, p50, p99, current }: Latency) -> v1::StageLatency {
+fn stage_latency(Latency { metric, label, count, p50, p99, tail, current }: Latency) -> v1::StageLatency {
     let (stage, subject) = match metric {
         _ if metric == PEER_ROUND_TRIP_SECONDS.name => ("round-trip".to_owned(), label),
         _ if metric == COMMAND_SECONDS.name => ("command".to_owned(), label),
         _ => (label, String::new()),
     };
-    v1::StageLatency { stage, subject, count, p50: micros(p50), p99: micros(p99), current: micros(current) }
+    v1::StageLatency {
+        stage,
+        subject,
+        count,
+        p50: micros(p50),
+        p99: micros(p99),
+        tail: micros(tail),
+        current: micros(current),
+    }
 }
 
 #[cfg(all(test, feature = "testing"))]

@@ -1,20 +1,38 @@
 //! What `status` says about services, from the reports of simulated nodes.
 use super::*;
 use crate::{
-    monitoring::status::Diagnostics,
-    service::{Aggregate, Decide, Refusal, contract},
+    monitoring::status::ClusterReport,
+    service::{Aggregate, Decide, Effect, EffectError, Job, Refusal, contract},
     testing::{ServiceSim, SimServices},
 };
-use corduroy_client::ClusterStatus;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
-/// A command sets the length of a text.
+/// A command sets the length of a text. The length 0 has an effect.
 struct Notes;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Announce;
+
+impl Effect for Announce {
+    const NAME: &str = "announce";
+    const ATTEMPTS: u32 = 2;
+    const BACKOFF: Duration = Duration::from_secs(10);
+    type Service = Notes;
+
+    fn id(&self) -> String {
+        String::new()
+    }
+}
 
 contract!(Notes { name: "notes", command: u32, event: u32, state: String });
 
 impl Aggregate for Notes {
     fn decide(&self, _: &String, length: u32, cx: &mut Decide<Self>) -> Result<(), Refusal> {
         cx.emit(length);
+        if length == 0 {
+            cx.effect(Announce);
+        }
         Ok(())
     }
 
@@ -25,17 +43,18 @@ impl Aggregate for Notes {
 
 /// The texts of the warnings about services.
 async fn warnings(cluster: &SimServices) -> Vec<String> {
-    let mut answers = Vec::new();
+    let mut texts = BTreeSet::new();
     for node in cluster.logs().running() {
         let diagnose = async |services: Services| {
             let log = services.log().expect("the node has started");
             Observations::default().diagnose(log, &services, Duration::ZERO, 0).await
         };
-        answers.push(cluster.on(node, diagnose).await.expect("the node runs"));
-    }
+        let answer = cluster.on(node, diagnose).await.expect("the node runs");
 
-    let findings = Diagnostics::merge(&ClusterStatus::default(), answers, 0).warnings();
-    findings.into_iter().map(|finding| finding.text).filter(|text| text.contains("service notes")).collect()
+        let report = ClusterReport::of_node(v1::NodeStatusResponse::default(), Some(answer), 0);
+        texts.extend(report.health().conditions.iter().map(|finding| finding.text.clone()));
+    }
+    texts.into_iter().filter(|text| text.contains("service notes")).collect()
 }
 
 #[test]
@@ -83,5 +102,19 @@ fn paused_service_is_a_warning() {
 
         let found = warnings(&cluster).await;
         assert!(matches!(&found[..], [only] if only.starts_with("service notes is paused")), "{found:?}");
+    });
+}
+
+#[test]
+fn failing_effect_is_a_warning_and_so_is_its_dead_letter() {
+    ServiceSim::seed(1).run(async |sim| {
+        let fail = async |_: Job<Announce>| Err(EffectError::from("no route"));
+        let cluster = sim.cluster(3, move |node| node.service(Notes).effect(fail)).await;
+        cluster.command::<Notes>("a", &0).await.expect("the service runs");
+
+        sim.sleep(Duration::from_secs(2)).await;
+        assert_eq!(warnings(&cluster).await, ["the effect announce of service notes has failed, and is retried"]);
+        sim.sleep(Duration::from_secs(20)).await;
+        assert_eq!(warnings(&cluster).await, ["service notes has 1 dead letter"]);
     });
 }

@@ -1,4 +1,5 @@
 //! Consumers, latencies, disks, backups and elections of the whole cluster, merged from the answers of its nodes. Pure.
+use super::Health;
 use crate::security::access::{consumer_of, take_turns_by_owner};
 use corduroy_client::ClusterStatus;
 use corduroy_log::telemetry::ElectionReason;
@@ -14,8 +15,16 @@ use std::{
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Diagnostics {
+    /// The verdict on the whole cluster.
+    pub health: Health,
     /// The nodes that have not answered. What only they know is missing.
     pub silent_nodes: Vec<u64>,
+    /// Those of them that run, each with the error of the request for its diagnostics.
+    pub failures: BTreeMap<u64, String>,
+    /// The nodes that have answered.
+    pub nodes: Vec<NodeState>,
+    /// By service.
+    pub backlogs: Vec<ServiceBacklog>,
     /// The partitions without a leader that answers. Their cursors, and the lag of their services, are missing.
     pub leaderless: Vec<String>,
     /// The links between nodes that do not work, although both nodes run. By their nodes.
@@ -55,13 +64,55 @@ pub struct Diagnostics {
     pub details: BTreeMap<u64, (String, String)>,
 }
 
-/// Two nodes that reach each other only through a third one.
+/// The process and the files of a node.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeState {
+    /// Id of the node.
+    pub node: u64,
+    /// Time since its start.
+    pub uptime_seconds: u64,
+    /// It runs without a cluster key.
+    pub is_development: bool,
+    /// The peers that it does not reach on any route.
+    pub disconnected: Vec<u64>,
+    /// Replicas of the cluster for which there is no node.
+    pub unplaced_replicas: u32,
+    /// The first damaged place on its disk that is not repaired.
+    pub damage: Option<String>,
+    /// Damaged entries that it has fetched from other nodes since its start.
+    pub repaired_entries: u64,
+    /// Names of the loops that have failed in the last two minutes.
+    pub failed_loops: Vec<String>,
+    /// The kinds of errors of the last ten minutes, as texts.
+    pub recent_errors: Vec<String>,
+    /// What is wrong with its cluster key or its certificate.
+    pub key_problem: Option<String>,
+}
+
+/// The work that is stuck in a service. Partitions without a leader are missing.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ServiceBacklog {
+    /// Name of the service.
+    pub service: String,
+    /// Number of its dead letters.
+    pub dead_letters: u64,
+    /// Number of the inputs that wait behind them.
+    pub blocked_inputs: u64,
+    /// Names of the effects that are retried.
+    pub failing_effects: BTreeSet<String>,
+    /// For how long the oldest timer or effect has been due.
+    pub overdue_seconds: f64,
+}
+
+/// Two running nodes without a direct connection.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BrokenLink {
     /// The lower id first.
     pub nodes: [u64; 2],
-    /// A node that passes on their traffic.
-    pub through: u64,
+    /// A node that passes on their traffic. Null: there is none.
+    pub through: Option<u64>,
 }
 
 /// A service that has stopped on a node. The node still stores its entries, and votes.
@@ -204,6 +255,8 @@ pub struct StageLatency {
     pub p50_seconds: f64,
     /// Their 99th percentile.
     pub p99_seconds: f64,
+    /// The slowest 1 %, and at least five, took this long or longer. 0: there were fewer than five.
+    pub tail_seconds: f64,
     /// The median of the last five.
     pub current_seconds: f64,
 }
@@ -218,12 +271,25 @@ pub struct DiskUsage {
     pub free_bytes: u64,
     /// Size of its file system.
     pub total_bytes: u64,
+    /// Appends are refused if less is free.
+    pub low_bytes: u64,
     /// The time over which the growth was measured: up to an hour.
     pub observed_seconds: u64,
-    /// Until appends are refused, at this growth. Null: never.
+    /// Until appends are refused, at this growth. Null: never, or unknown in the first minute.
     pub seconds_left: Option<u64>,
+    /// Null unless these fill the disk sooner than the topics do.
+    pub other_files: Option<OtherFiles>,
     /// The fastest growing first.
     pub topics: Vec<TopicUsage>,
+}
+
+/// Free space that was lost, but not to topics.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct OtherFiles {
+    /// Its size.
+    pub bytes: u64,
+    /// The time in which it was lost.
+    pub seconds: u64,
 }
 
 /// The replicas of a topic on one node.
@@ -309,7 +375,9 @@ impl Diagnostics {
         let mut all = Diagnostics {
             silent_nodes: cluster.nodes.iter().map(|node| node.id).filter(is_silent).collect(),
             leaderless: leaderless.map(|partition| format!("{}/{}", partition.topic, partition.partition)).collect(),
-            broken_links: merge_detours(&answers),
+            nodes: answers.iter().map(NodeState::from).collect(),
+            backlogs: merge_backlogs(&answers),
+            broken_links: merge_broken_links(&answers),
             stuck_inputs: answers.iter().flat_map(|answer| answer.stuck_inputs.clone()).collect(),
             stuck_threads: answers
                 .iter()
@@ -370,14 +438,32 @@ fn stopped_services(answer: &v1::NodeDiagnostics) -> impl Iterator<Item = Stoppe
 }
 
 /// One report of each broken link. Usually both of its ends report a *detour*: they reach each other through a third node.
-fn merge_detours(answers: &[v1::NodeDiagnostics]) -> Vec<BrokenLink> {
+fn merge_broken_links(answers: &[v1::NodeDiagnostics]) -> Vec<BrokenLink> {
+    let runs = |peer: &&u64| answers.iter().any(|answer| answer.node == **peer);
     let mut links = BTreeMap::new();
     for answer in answers {
+        let ends = |peer: u64| [answer.node.min(peer), answer.node.max(peer)];
         for &v1::Detour { peer, through } in &answer.detours {
-            links.insert([answer.node.min(peer), answer.node.max(peer)], through);
+            links.entry(ends(peer)).or_insert(Some(through));
+        }
+        for peer in answer.state.iter().flat_map(|state| &state.disconnected).filter(runs) {
+            links.insert(ends(*peer), None);
         }
     }
     links.into_iter().map(|(nodes, through)| BrokenLink { nodes, through }).collect()
+}
+
+/// Sums up the partitions of each service.
+fn merge_backlogs(answers: &[v1::NodeDiagnostics]) -> Vec<ServiceBacklog> {
+    let mut services = BTreeMap::<&str, ServiceBacklog>::new();
+    for backlog in answers.iter().flat_map(|answer| &answer.backlogs) {
+        let sum = services.entry(&backlog.service).or_default();
+        sum.dead_letters += backlog.dead_letters;
+        sum.blocked_inputs += backlog.blocked_inputs;
+        sum.failing_effects.extend(backlog.failing_effects.iter().cloned());
+        sum.overdue_seconds = sum.overdue_seconds.max(seconds(backlog.overdue));
+    }
+    services.into_iter().map(|(name, sum)| ServiceBacklog { service: name.into(), ..sum }).collect()
 }
 
 /// One report of each mismatch. Usually all nodes of a service declare the same number.
@@ -486,6 +572,24 @@ fn to_backup(run: &v1::BackupRun, now: u64) -> Backup {
     }
 }
 
+impl From<&v1::NodeDiagnostics> for NodeState {
+    fn from(answer: &v1::NodeDiagnostics) -> Self {
+        let state = answer.state.clone().unwrap_or_default();
+        NodeState {
+            node: answer.node,
+            uptime_seconds: state.uptime / 1_000_000,
+            is_development: state.is_development,
+            disconnected: state.disconnected,
+            unplaced_replicas: state.unplaced_replicas,
+            damage: state.damage,
+            repaired_entries: state.repaired_entries,
+            failed_loops: state.failed_loops,
+            recent_errors: state.recent_errors,
+            key_problem: state.key_problem,
+        }
+    }
+}
+
 impl From<v1::NearLimit> for NearLimit {
     fn from(v1::NearLimit { partition, what, used, limit }: v1::NearLimit) -> Self {
         NearLimit { partition, what, used, limit }
@@ -542,9 +646,9 @@ impl<'a> Consumer<'a> {
 }
 
 impl StageLatency {
-    fn new(node: u64, v1::StageLatency { stage, subject, count, p50, p99, current }: v1::StageLatency) -> Self {
-        let [p50_seconds, p99_seconds, current_seconds] = [p50, p99, current].map(seconds);
-        StageLatency { node, stage, subject, count, p50_seconds, p99_seconds, current_seconds }
+    fn new(node: u64, v1::StageLatency { stage, subject, count, p50, p99, tail, current }: v1::StageLatency) -> Self {
+        let [p50_seconds, p99_seconds, tail_seconds, current_seconds] = [p50, p99, tail, current].map(seconds);
+        StageLatency { node, stage, subject, count, p50_seconds, p99_seconds, tail_seconds, current_seconds }
     }
 }
 
@@ -555,11 +659,15 @@ fn to_topic_usage(v1::TopicGrowth { topic, bytes, bytes_per_day, limit }: v1::To
 impl DiskUsage {
     fn new(
         node: u64,
-        v1::DiskGrowth { free_bytes, total_bytes, observed, seconds_left, topics }: v1::DiskGrowth,
+        v1::DiskGrowth { free_bytes, total_bytes, low_bytes, observed, seconds_left, other_files, topics }: v1::DiskGrowth,
     ) -> Self {
         let mut topics: Vec<TopicUsage> = topics.into_iter().map(to_topic_usage).collect();
         topics.sort_by_key(|topic| Reverse((topic.bytes_per_day, topic.bytes)));
-        DiskUsage { node, free_bytes, total_bytes, observed_seconds: observed / 1_000_000, seconds_left, topics }
+
+        let observed_seconds = observed / 1_000_000;
+        let other_files =
+            other_files.map(|other| OtherFiles { bytes: other.bytes, seconds: other.observed / 1_000_000 });
+        DiskUsage { node, free_bytes, total_bytes, low_bytes, observed_seconds, seconds_left, other_files, topics }
     }
 }
 

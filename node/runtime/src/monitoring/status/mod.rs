@@ -1,19 +1,36 @@
 //! The status of the whole cluster: `corduroy status --format json` prints it, and `GET /_corduroy/cluster` returns it. The help
 //! of the command documents the fields.
+//!
+//! ```text
+//!   answers of all nodes ──┐                  problems ─┐             ┌─▶ `status`: text, JSON and exit code
+//!                          ├─▶ ClusterReport ─▶ warnings ─┼─▶ Health ─┼─▶ the console
+//!   answer of one node ────┘                  gaps ─────┘             └─▶ `corduroy_condition` ─▶ alert rules
+//! ```
+//!
+//! **Invariant**: only this module decides what is wrong. The commands, the console and the alert rules show its [`Health`].
+mod condition;
 mod diagnostics;
+mod gaps;
+mod health;
+mod problems;
 mod warnings;
+
+#[cfg(test)]
+pub(crate) mod tests;
 
 pub(crate) use self::diagnostics::backup_state;
 pub use self::{
+    condition::{Condition, Page, Severity},
     diagnostics::{
         Backup, BrokenLink, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, LargeAggregate,
-        NearLimit, PartitionMismatch, StageLatency, StoppedService, TopicUsage,
+        NearLimit, NodeState, OtherFiles, PartitionMismatch, ServiceBacklog, StageLatency, StoppedService, TopicUsage,
     },
-    warnings::{Finding, show_seconds, show_size},
+    health::{Finding, Gap, Health, Subject, Verdict, show_findings, show_gaps},
+    warnings::{show_seconds, show_size},
 };
 
 use corduroy_client::{Admin, ClusterStatus, Error, MoveView, NodeView, PartitionView, ServiceView};
-use corduroy_proto::v1::{ClockStatus, GetDiagnosticsRequest, ViewStatus};
+use corduroy_proto::v1::{ClockStatus, GetDiagnosticsRequest, NodeDiagnostics, NodeStatusResponse, ViewStatus};
 use futures::future::{join, join_all};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -23,7 +40,7 @@ use std::{
 };
 
 /// Elections of this time are part of the status.
-const RECENT: Duration = Duration::from_hours(1);
+pub(crate) const RECENT: Duration = Duration::from_hours(1);
 
 /// The status of all reachable nodes, collected from each of them.
 #[derive(Default)]
@@ -51,6 +68,17 @@ pub struct Status<'a> {
     hold: Option<&'a Hold>,
     broken_links: &'a [BrokenLink],
     stopped_services: &'a [StoppedService],
+    #[serde(flatten)]
+    health: &'a Health,
+}
+
+/// What the nodes that run have answered.
+#[derive(Clone, Default)]
+struct Answers {
+    statuses: Vec<NodeStatusResponse>,
+    diagnostics: Vec<NodeDiagnostics>,
+    /// By node, why its answer is missing.
+    failures: BTreeMap<u64, String>,
 }
 
 /// The nodes that a service needs, and those that run it.
@@ -171,24 +199,59 @@ impl ClusterReport {
     /// # Errors
     /// No node answers.
     pub async fn collect_since(admin: &Admin, since: SystemTime, details: bool) -> Result<Self, Error> {
-        let mut report = ClusterReport { cluster: admin.cluster().await?, ..ClusterReport::default() };
+        let cluster = admin.cluster().await?;
 
         let request = GetDiagnosticsRequest { elections_since: unix_micros(since), details };
-        let running = report.cluster.nodes.iter().filter(|node| node.pid.is_some());
-        let asked: Vec<_> =
-            running.map(|node| join(admin.node_status(&node.admin), admin.diagnostics(&node.admin, request))).collect();
+        let running: Vec<&NodeView> = cluster.nodes.iter().filter(|node| node.pid.is_some()).collect();
+        let asked: Vec<_> = running
+            .iter()
+            .map(|node| join(admin.node_status(&node.admin), admin.diagnostics(&node.admin, request)))
+            .collect();
 
-        let mut answers = Vec::new();
-        for (status, diagnostics) in join_all(asked).await {
-            if let Ok(status) = status {
-                report.views.insert(status.node, status.views);
-                report.clocks.extend(status.clock.map(|clock| (status.node, clock)));
+        let mut answers = Answers::default();
+        for (node, answer) in running.into_iter().zip(join_all(asked).await) {
+            match answer {
+                (Ok(status), Ok(diagnostics)) => {
+                    answers.statuses.push(status);
+                    answers.diagnostics.push(diagnostics);
+                }
+                (Err(error), _) | (_, Err(error)) => _ = answers.failures.insert(node.id, error.to_string()),
             }
-            answers.extend(diagnostics);
         }
+        Ok(ClusterReport::new(cluster, answers, unix_micros(SystemTime::now())))
+    }
 
-        report.diagnostics = Diagnostics::merge(&report.cluster, answers, unix_micros(SystemTime::now()));
-        Ok(report)
+    /// The cluster as one node sees it without asking the others. Those that it is connected to count as ready: they report on
+    /// themselves. `diagnostics` is `None` until its log is open. `now`: in microseconds since 1970.
+    pub(crate) fn of_node(status: NodeStatusResponse, diagnostics: Option<NodeDiagnostics>, now: u64) -> Self {
+        let state = diagnostics.as_ref().and_then(|answer| answer.state.as_ref());
+        let is_connected =
+            |peer: &u64| *peer != status.node && state.is_none_or(|state| !state.disconnected.contains(peer));
+        let peers = status.nodes.iter().map(|node| node.id).filter(is_connected);
+        let assumed = peers.map(|node| NodeStatusResponse { node, ready: true, ..NodeStatusResponse::default() });
+
+        let mut cluster = ClusterStatus::from_answers(&Vec::from_iter(assumed.chain([status.clone()])));
+        // It knows nothing of the partitions of which it has no replica.
+        cluster.partitions.retain(|partition| !partition.replicas.is_empty());
+
+        let failure = diagnostics.is_none().then(|| (status.node, "its log is not open yet".to_owned()));
+        let answers = Answers {
+            statuses: vec![status],
+            diagnostics: Vec::from_iter(diagnostics),
+            failures: BTreeMap::from_iter(failure),
+        };
+        ClusterReport::new(cluster, answers, now)
+    }
+
+    fn new(cluster: ClusterStatus, Answers { statuses, diagnostics, failures }: Answers, now: u64) -> Self {
+        let diagnostics = Diagnostics { failures, ..Diagnostics::merge(&cluster, diagnostics, now) };
+        let clocks = statuses.iter().filter_map(|status| Some((status.node, status.clock?))).collect();
+        let views = statuses.into_iter().map(|status| (status.node, status.views)).collect();
+        let mut report = ClusterReport { cluster, views, clocks, diagnostics };
+
+        let findings = [report.problems(), report.warnings()].concat();
+        report.diagnostics.health = Health::new(findings, report.diagnostics.gaps(), report.cluster.nodes.len());
+        report
     }
 
     /// The report in its JSON format.
@@ -203,16 +266,22 @@ impl ClusterReport {
             hold: self.diagnostics.hold.as_ref(),
             broken_links: &self.diagnostics.broken_links,
             stopped_services: &self.diagnostics.stopped_services,
+            health: self.health(),
         }
     }
 
+    /// The verdict, with all that is wrong or unknown.
+    pub fn health(&self) -> &Health {
+        &self.diagnostics.health
+    }
+
     /// The views of a node. Empty if the node has not answered.
-    pub fn views_of(&self, node: u64) -> &[ViewStatus] {
+    fn views_of(&self, node: u64) -> &[ViewStatus] {
         self.views.get(&node).map_or(&[], Vec::as_slice)
     }
 
     /// The clock of a node. `None`: the node has not answered, or its log is not open yet.
-    pub fn clock_of(&self, node: u64) -> Option<&ClockStatus> {
+    fn clock_of(&self, node: u64) -> Option<&ClockStatus> {
         self.clocks.get(&node)
     }
 
@@ -225,7 +294,7 @@ impl ClusterReport {
     }
 }
 
-fn unix_micros(time: SystemTime) -> u64 {
+pub(crate) fn unix_micros(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros() as u64)
 }
 
@@ -307,93 +376,5 @@ impl<'a> From<&'a MoveView> for Move<'a> {
             since_millis: u64::try_from(view.since.as_millis()).unwrap_or(u64::MAX),
             waits_for: view.waits_for.as_deref(),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use corduroy_client::DiskView;
-    use std::time::Duration;
-
-    #[test]
-    fn json_has_exactly_the_documented_shape() {
-        let cluster = ClusterStatus {
-            nodes: vec![NodeView {
-                id: 1,
-                state: "replaced".into(),
-                replaced_by: Some(4),
-                partitions: 1,
-                peer: "127.0.0.1:7101".into(),
-                http: "127.0.0.1:8001".into(),
-                grpc: "127.0.0.1:7001".into(),
-                disk: Some(DiskView { space: "low".into(), free_bytes: 5, total_bytes: 100 }),
-                ..NodeView::default()
-            }],
-            partitions: vec![PartitionView {
-                topic: "_cluster".into(),
-                partition: 0,
-                leader: Some(2),
-                term: 3,
-                replicas: vec![1, 2],
-                end_offset: 5,
-                ..PartitionView::default()
-            }],
-            topics: Vec::new(),
-            services: vec![ServiceView { name: "receipt".into(), replication: 3, running: vec![2], has_started: true }],
-            moves: vec![MoveView {
-                topic: "order".into(),
-                partition: 2,
-                from: vec![1, 2],
-                to: vec![4, 2],
-                copied: 70,
-                entries: 100,
-                since: Duration::from_millis(1_500),
-                waits_for: Some("the disk of node 4 is full".into()),
-            }],
-            pending_moves: 3,
-        };
-        let view = ViewStatus {
-            name: "topics".into(),
-            state: "rebuilding".into(),
-            behind: 7,
-            rebuilds: 1,
-            ..ViewStatus::default()
-        };
-        let read = corduroy_proto::v1::ConsumerPosition {
-            kind: "service".into(),
-            name: "receipt".into(),
-            partition: Some(1),
-            topic: "order".into(),
-            source: 2,
-            offset: 5,
-            lag: Some(2),
-            ..Default::default()
-        };
-        let clock = ClockStatus { ahead: Some(-2_500_000), wrong: true };
-        let report = ClusterReport {
-            cluster,
-            views: [(1, vec![view])].into(),
-            clocks: [(1, clock)].into(),
-            diagnostics: Diagnostics { consumers: vec![read.into()], ..Diagnostics::default() },
-        };
-        assert_eq!(
-            serde_json::to_string(&report.status()).expect("serializable"),
-            concat!(
-                r#"{"nodes":[{"id":1,"state":"replaced","replacedBy":4,"partitions":1,"peer":"127.0.0.1:7101","#,
-                r#""http":"127.0.0.1:8001","grpc":"127.0.0.1:7001","pid":null,"ready":false,"#,
-                r#""disk":{"space":"low","freeBytes":5,"totalBytes":100},"#,
-                r#""version":"","zone":"","voter":false,"clock":{"aheadMillis":-2500,"wrong":true},"#,
-                r#""views":[{"view":"topics","state":"rebuilding","behind":7,"rebuilds":1}]}],"#,
-                r#""partitions":[{"topic":"_cluster","partition":0,"leader":2,"term":3,"replicas":[1,2],"#,
-                r#""startOffset":0,"endOffset":5}],"#,
-                r#""subscriptions":[{"service":"receipt","partition":1,"topic":"order","source":2,"#,
-                r#""offset":5,"lag":2}],"#,
-                r#""pendingMoves":3,"moves":[{"topic":"order","partition":2,"from":[1,2],"to":[4,2],"copied":70,"#,
-                r#""entries":100,"sinceMillis":1500,"waitsFor":"the disk of node 4 is full"}],"#,
-                r#""services":[{"name":"receipt","replication":3,"running":[2],"started":true}],"hold":null,"#,
-                r#""brokenLinks":[],"stoppedServices":[]}"#
-            )
-        );
     }
 }

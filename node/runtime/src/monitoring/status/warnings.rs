@@ -1,42 +1,36 @@
-//! What needs attention in a cluster that works: broken and slow links, slow disks, stopped consumers, filling disks, old backups, and
-//! elections.
-//!
-//! The limits are those of the alert rules in `deploy/monitoring/alerts.yaml`.
+//! Finds the conditions that need attention in a cluster that works. Pure.
 use super::{
-    BrokenLink, Consumer, Diagnostics, DiskUsage, Election, HeldWork, Hold, LargeAggregate, NearLimit,
-    PartitionMismatch, StageLatency, StoppedService, TopicUsage,
+    BrokenLink, ClusterReport, Condition, Consumer, Diagnostics, DiskUsage, Election, Finding, HeldWork, Hold,
+    LargeAggregate, NearLimit, NodeState, PartitionMismatch, ServiceBacklog, StageLatency, TopicUsage, health::counted,
 };
+use corduroy_client::{NodeView, PartitionView};
 use corduroy_log::telemetry::ElectionReason;
-use serde::Serialize;
+use corduroy_proto::v1::ClockStatus;
 use std::collections::BTreeMap;
 
-const SLOW_SYNC: f64 = 0.1;
-const SLOW_ROUND_TRIP: f64 = 0.05;
+/// Seconds for which a consumer may be behind, or a timer may be due.
 const MAX_LAG: f64 = 300.0;
 const DAY: u64 = 86_400;
 const MIN_DISK_TIME: u64 = 7 * DAY;
 /// A daily backup may take two hours.
 const MAX_BACKUP_AGE: u64 = DAY + 7200;
-/// Consumers that are named, at most.
-const MAX_CONSUMERS: usize = 5;
-/// Nearly full tables that are named, at most. The same holds for large aggregates.
-const MAX_TABLES: usize = 10;
 
-/// Something that is wrong, and what helps.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
-    /// What is wrong, and why.
-    pub text: String,
-    /// What to do, or the command that shows more. Empty: nothing to add.
-    pub advice: String,
+/// The seconds from which a stage is slow.
+struct LatencyLimits {
+    /// For the median of the last five.
+    current: f64,
+    /// For the median of the last minute.
+    median: f64,
+    /// For [`StageLatency::tail_seconds`].
+    tail: f64,
 }
 
-impl Finding {
-    /// Creates a finding.
-    pub fn new(text: impl Into<String>, advice: &str) -> Self {
-        Finding { text: text.into(), advice: crate::program::in_hints(advice) }
-    }
-}
+const SYNC: LatencyLimits = LatencyLimits { current: 0.1, median: 0.05, tail: 0.1 };
+/// A lost packet costs 200 ms.
+const ROUND_TRIP: LatencyLimits = LatencyLimits { current: 0.05, median: 0.05, tail: 0.2 };
+const COMMIT: LatencyLimits = LatencyLimits { current: 1.0, median: 1.0, tail: 1.0 };
+/// The median of fewer durations is chance.
+const MIN_DURATIONS: u64 = 5;
 
 /// A duration for people, such as `0.4 ms`, `12 s` or `3.5 days`.
 pub fn show_seconds(seconds: f64) -> String {
@@ -57,62 +51,97 @@ pub fn show_size(bytes: u64) -> String {
     bytesize::ByteSize(bytes).display().si().to_string()
 }
 
-fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+impl ClusterReport {
+    /// All warnings.
+    pub(in crate::monitoring) fn warnings(&self) -> Vec<Finding> {
+        let seen = &self.diagnostics;
+        let mut found = [self.moves(), self.delayed_retentions(), seen.held_work(), seen.stuck_rules()].concat();
+        found.extend(self.cluster.nodes.iter().flat_map(|node| self.clock_and_views(node)));
+        found.extend(seen.nodes.iter().flat_map(report_node));
+        found.extend(seen.broken_links.iter().filter(|link| !seen.is_new(link)).map(report_broken_link));
+        found.extend(seen.missing_replicas());
+
+        found.extend(seen.waiting_builds.iter().map(|(node, services)| report_unfinished_update(*node, services)));
+        found.extend(seen.paused_services.iter().map(String::as_str).map(report_pause));
+        found.extend(seen.backlogs.iter().flat_map(|backlog| report_backlog(backlog, seen.waits(&backlog.service))));
+        found.extend(seen.late_consumers());
+        found.extend(seen.large_aggregates.iter().map(report_large_aggregate));
+        found.extend(seen.partition_mismatches.iter().map(report_partition_mismatch));
+
+        found.extend(seen.latencies.iter().filter_map(report_if_slow));
+        found.extend(seen.disks.iter().filter_map(report_if_little_room));
+        found.extend(seen.disks.iter().filter_map(report_if_filling));
+        found.extend(seen.near_limits.iter().map(report_near_limit));
+        found.extend(seen.old_backup());
+        found.extend(seen.failed_backup());
+        found.extend(seen.failed_leaders());
+        found
+    }
+
+    fn moves(&self) -> Vec<Finding> {
+        let finding = |text| Finding::new(Condition::PartitionsMove, text, "`corduroy members` shows the progress");
+        let leaving = self.cluster.nodes.iter().filter(|node| node.state == "leaving");
+        let mut found =
+            Vec::from_iter(leaving.map(|node| finding(format!("node {} is being emptied", node.id)).on(node.id)));
+
+        match self.cluster.moves.len().max(self.cluster.pending_moves as usize) {
+            0 => {}
+            1 => found.push(finding("1 partition moves".into())),
+            moves => found.push(finding(format!("{moves} partitions move"))),
+        }
+
+        for moving in &self.cluster.moves {
+            let Some(reason) = &moving.waits_for else { continue };
+            found.push(finding(format!("{}/{} waits: {reason}", moving.topic, moving.partition)));
+        }
+        found
+    }
+
+    fn delayed_retentions(&self) -> Vec<Finding> {
+        let finding = |PartitionView { topic, partition, retention_delay, .. }: &PartitionView| {
+            let why = retention_delay.as_ref()?;
+            let text = format!("{topic}/{partition} keeps records that its retention lets go: {why}");
+            Some(Finding::new(Condition::RetentionDelayed, text, ""))
+        };
+        // In a held cluster all retention is delayed, and the warnings about the hold say so already.
+        self.cluster.partitions.iter().filter(|_| self.diagnostics.hold.is_none()).filter_map(finding).collect()
+    }
+
+    fn clock_and_views(&self, &NodeView { id, .. }: &NodeView) -> Vec<Finding> {
+        let clock = self.clock_of(id).filter(|clock| clock.wrong);
+        let mut found = Vec::from_iter(clock.map(|clock| report_wrong_clock(id, clock)));
+
+        for view in self.views_of(id).iter().filter(|view| view.state != "following") {
+            let text = format!("node {id}: view {} is {}, {} records behind", view.name, view.state, view.behind);
+            let advice = "reads by index are refused there until it has caught up";
+            found.push(Finding::new(Condition::ViewUnavailable, text, advice).on(id));
+        }
+        found
+    }
 }
 
 impl Diagnostics {
-    /// All warnings.
-    pub fn warnings(&self) -> Vec<Finding> {
-        [
-            self.link_warnings(),
-            self.stop_warnings(),
-            self.unfinished_updates(),
-            self.stuck_rules(),
-            self.held_work(),
-            self.paused_services.iter().map(String::as_str).map(report_pause).collect(),
-            self.slow_parts(),
-            self.late_consumers(),
-            self.filling_disks(),
-            self.filling_tables(),
-            self.large_aggregates.iter().take(MAX_TABLES).map(report_large_aggregate).collect(),
-            self.partition_mismatches.iter().map(report_partition_mismatch).collect(),
-            self.old_backup(),
-            self.failed_leaders(),
-        ]
-        .concat()
+    /// Whether a service executes nothing, on purpose.
+    fn waits(&self, service: &str) -> bool {
+        self.hold.is_some() || self.paused_services.contains(service)
     }
 
-    /// One warning for each link that is broken.
-    pub fn link_warnings(&self) -> Vec<Finding> {
-        self.broken_links.iter().map(report_broken_link).collect()
-    }
-
-    /// One warning for each service that has stopped on a node.
-    pub fn stop_warnings(&self) -> Vec<Finding> {
-        self.stopped_services.iter().map(report_stopped_service).collect()
+    fn missing_replicas(&self) -> Option<Finding> {
+        let missing = self.nodes.iter().map(|state| state.unplaced_replicas).max().filter(|missing| *missing > 0)?;
+        let text = format!("the cluster has no node for {}", counted(missing.into(), "replica"));
+        Some(Finding::new(Condition::MissingReplicas, text, "add nodes, or lower the replication"))
     }
 
     fn stuck_rules(&self) -> Vec<Finding> {
-        let advice = "such an input becomes a dead letter, at the latest when it comes a third time: see `corduroy dead-letters list`";
-        let inputs = self.stuck_inputs.iter().take(MAX_TABLES).map(|why| Finding::new(why, advice));
+        let advice = "such an input becomes a dead letter, at the latest when it comes a third time";
+        let inputs = self.stuck_inputs.iter().map(|why| Finding::new(Condition::StuckRule, why, advice));
 
         let threads = self.stuck_threads.iter().map(|(node, threads)| {
             let text = format!("node {node} has {} in rules that do not return", counted((*threads).into(), "thread"));
-            Finding::new(text, "the node works, but they may use its processor or its memory: restart it")
+            let advice = "the node works, but they may use its processor or its memory: restart it";
+            Finding::new(Condition::StuckRule, text, advice).on(*node)
         });
         inputs.chain(threads).collect()
-    }
-
-    fn unfinished_updates(&self) -> Vec<Finding> {
-        let finding = |(node, services): (&u64, &Vec<String>)| {
-            let text = format!(
-                "node {node} has a new build of {}, and leads none of it until a majority has that build",
-                services.join(", ")
-            );
-            Finding::new(text, "finish the update, or undo it")
-        };
-        self.waiting_builds.iter().map(finding).collect()
     }
 
     /// Warns that the cluster is held (restored from a backup, and not resumed yet), and lists what happens once it is resumed.
@@ -121,66 +150,44 @@ impl Diagnostics {
         let text = format!(
             "the cluster is held since its restore at {since}: services execute nothing, and no record is deleted"
         );
-        let hold = Finding::new(
-            text,
-            "check its data, and run `corduroy cluster resume`. `corduroy timers` lists timers and effects",
-        );
+        let advice = "check its data, and run `corduroy cluster resume`. `corduroy timers` lists timers and effects";
+        let hold = Finding::new(Condition::Held, text, advice);
 
         let deletions = expired_records.iter().map(|(topic, records)| report_held_deletion(topic, *records));
         [hold].into_iter().chain(services.iter().map(report_held_work)).chain(deletions).collect()
     }
 
-    /// The disks and links that are slow now.
-    pub fn slow_parts(&self) -> Vec<Finding> {
-        self.latencies.iter().filter_map(report_if_slow).collect()
-    }
-
     fn late_consumers(&self) -> Vec<Finding> {
-        let is_stopped = |consumer: &Consumer<'_>| {
-            consumer.kind == "service" && (self.hold.is_some() || self.paused_services.contains(consumer.name))
-        };
-        let running = Consumer::all(&self.consumers).into_iter().filter(|consumer| !is_stopped(consumer));
-        let mut late = Vec::from_iter(running.filter_map(report_if_late));
-        if late.len() > MAX_CONSUMERS {
-            let others = late.drain(MAX_CONSUMERS..).count();
-            late.push(Finding::new(
-                format!("further consumers that are behind: {others}"),
-                "`corduroy consumers` lists them",
-            ));
-        }
-        late
+        let is_waiting = |consumer: &Consumer<'_>| consumer.kind == "service" && self.waits(consumer.name);
+        let running = Consumer::all(&self.consumers).into_iter().filter(|consumer| !is_waiting(consumer));
+        running.filter_map(report_if_late).collect()
     }
 
-    /// The disks that will be full within a week.
-    pub fn filling_disks(&self) -> Vec<Finding> {
-        self.disks.iter().filter_map(report_if_filling).collect()
-    }
-
-    fn filling_tables(&self) -> Vec<Finding> {
-        let finding = |NearLimit { partition, what, used, limit }: &NearLimit| {
-            let text = format!("partition {partition} has {used} {what}, and its limit is {limit}");
-            Finding::new(text, "docs/operate/limits.md says what happens at the limit, and how to make room")
-        };
-        self.near_limits.iter().take(MAX_TABLES).map(finding).collect()
-    }
-
-    /// Warns if the last complete backup is older than a day, or if a later run has failed.
-    pub fn old_backup(&self) -> Vec<Finding> {
-        let last_ended = self.backups.iter().find(|run| run.state != "unfinished");
-        let text = match (self.backups.iter().find(|run| run.state == "complete"), last_ended) {
-            (None, _) => "there is no complete backup".to_owned(),
-            (Some(run), _) if run.age_seconds > MAX_BACKUP_AGE => {
+    /// A cluster for development needs no backups, unless somebody has begun to make them.
+    fn old_backup(&self) -> Option<Finding> {
+        let text = match self.backups.iter().find(|run| run.state == "complete") {
+            None if self.backups.is_empty() && self.nodes.iter().all(|state| state.is_development) => return None,
+            None => "there is no complete backup".to_owned(),
+            Some(run) if run.age_seconds > MAX_BACKUP_AGE => {
                 format!("the last complete backup is {} old", show_seconds(run.age_seconds as f64))
             }
-            (_, Some(run)) if run.state == "failed" => format!("the last backup has failed: {}", run.detail),
-            (_, Some(run)) if run.state == "partial" => format!("the last backup is partial: {}", run.detail),
-            _ => return Vec::new(),
+            Some(_) => return None,
         };
-        vec![Finding::new(text, "run `corduroy backup DIR` every day. `corduroy backups` lists the runs")]
+        Some(Finding::new(Condition::NoRecentBackup, text, "run `corduroy backup DIR` every day"))
+    }
+
+    fn failed_backup(&self) -> Option<Finding> {
+        let run = self.backups.iter().find(|run| run.state != "unfinished")?;
+        let text = match &*run.state {
+            "failed" => format!("the last backup has failed: {}", run.detail),
+            "partial" => format!("the last backup is partial: {}", run.detail),
+            _ => return None,
+        };
+        Some(Finding::new(Condition::BackupFailed, text, "remove the cause, and run `corduroy backup DIR` again"))
     }
 
     /// The nodes that have lost leaderships by a fault.
-    pub fn failed_leaders(&self) -> Vec<Finding> {
+    fn failed_leaders(&self) -> Vec<Finding> {
         let mut faults = BTreeMap::<_, Vec<&Election>>::new();
         for election in self.elections.iter().filter(|election| election.reason().is_some_and(ElectionReason::is_fault))
         {
@@ -211,53 +218,126 @@ impl Diagnostics {
             text += ". The next leader has not answered, so this may be the view of a replica that was away itself";
         }
 
-        Finding::new(text, "read the logs of the nodes at that time. `corduroy elections` lists each change")
+        Finding::new(Condition::LeaderFailed, text, "read the logs of the nodes at that time").on(node)
     }
 }
 
-fn report_broken_link(BrokenLink { nodes: [one, other], through }: &BrokenLink) -> Finding {
-    Finding::new(
-        format!("the link between nodes {one} and {other} is broken: their traffic goes through node {through}"),
-        "both nodes run. Check the network, its MTU and the firewalls between their peer ports. Until then, keep the third node running",
-    )
+/// The warnings about the process and the files of one node.
+fn report_node(state: &NodeState) -> Vec<Finding> {
+    let node = state.node;
+    let mut found = Vec::new();
+    for name in &state.failed_loops {
+        let text = format!("node {node}: {name} has failed in the last two minutes");
+        found.push(Finding::new(Condition::LoopFails, text, "it is started again. The log of the node has the error"));
+    }
+    for error in &state.recent_errors {
+        let text = format!("node {node}: {error} in the last ten minutes");
+        found.push(Finding::new(Condition::RecentErrors, text, "`/_corduroy/errors` on its HTTP port lists them"));
+    }
+
+    if state.repaired_entries > 0 {
+        let entries = state.repaired_entries;
+        let text =
+            format!("the disk of node {node} has damaged data: other nodes have replaced {entries} of its entries");
+        let advice = "nothing is lost, but check that disk. A restart of the node ends this warning";
+        found.push(Finding::new(Condition::RepairedDisk, text, advice));
+    }
+    if let Some(problem) = &state.key_problem {
+        found.push(Finding::new(Condition::ClusterKey, format!("node {node}: {problem}"), ""));
+    }
+    found.into_iter().map(|finding| finding.on(node)).collect()
 }
 
-fn report_stopped_service(StoppedService { node, service, partitions, why, writer_nodes }: &StoppedService) -> Finding {
-    let nodes = Vec::from_iter(writer_nodes.iter().map(u64::to_string)).join(", ");
-    let writers = match writer_nodes.len() {
-        0 => "no node runs that build now".into(),
-        1 => format!("node {nodes} runs that build"),
-        _ => format!("nodes {nodes} run that build"),
+fn report_wrong_clock(node: u64, clock: &ClockStatus) -> Finding {
+    let place = match clock.ahead {
+        Some(micros) if micros < 0 => format!("{:.1} s behind", micros.unsigned_abs() as f64 / 1e6),
+        Some(micros) => format!("{:.1} s ahead of", micros as f64 / 1e6),
+        None => "far from".into(),
     };
+    let text = format!("node {node}: its clock is {place} the other nodes': does not lead");
+    Finding::new(Condition::WrongClock, text, "check NTP on its machine").on(node)
+}
 
-    let partitions = counted(partitions.len() as u64, "partition");
-    Finding::new(
-        format!("service {service} has stopped on node {node}, in {partitions}: {why}"),
-        &format!("{writers}. Node {node} still stores the entries and votes, so nothing is lost"),
-    )
+fn report_broken_link(&BrokenLink { nodes: [one, other], through }: &BrokenLink) -> Finding {
+    let effect = match through {
+        Some(third) => format!("their traffic goes through node {third}"),
+        None => "they do not reach each other".to_owned(),
+    };
+    let text = format!("the link between nodes {one} and {other} is broken: {effect}");
+    let advice = "both nodes run. Check the network, its MTU and the firewalls between their peer ports. Until then, keep the other nodes running";
+    Finding::new(Condition::BrokenLink, text, advice).on(one).on(other)
+}
+
+fn report_unfinished_update(node: u64, services: &[String]) -> Finding {
+    let services = services.join(", ");
+    let text =
+        format!("node {node} has a new build of {services}, and leads none of it until a majority has that build");
+    Finding::new(Condition::UnfinishedUpdate, text, "finish the update, or undo it").on(node)
 }
 
 fn report_held_work(HeldWork { service, effects, timers, events }: &HeldWork) -> Finding {
     let counts = [(effects, "pending effect"), (timers, "due timer"), (events, "unread event")];
     let work = counts.into_iter().filter(|(count, _)| **count > 0).map(|(count, noun)| counted(*count, noun));
     let work: Vec<String> = work.collect();
-    Finding::new(format!("once it is resumed, service {service} executes {}", work.join(", ")), "")
+    Finding::new(Condition::Held, format!("once it is resumed, service {service} executes {}", work.join(", ")), "")
 }
 
 fn report_held_deletion(topic: &str, records: u64) -> Finding {
+    let text = format!("once it is resumed, topic {topic} loses {}", counted(records, "expired record"));
     let advice = format!("to keep them, run `corduroy topics alter {topic} --retain all` first");
-    Finding::new(format!("once it is resumed, topic {topic} loses {}", counted(records, "expired record")), &advice)
+    Finding::new(Condition::Held, text, &advice)
 }
 
 fn report_pause(service: &str) -> Finding {
     Finding::new(
+        Condition::ServicePaused,
         format!("service {service} is paused: its commands are refused, and its events, timers and effects wait"),
         &format!("run `corduroy services resume {service}`"),
     )
 }
 
+/// `is_waiting`: the service is paused or held, so its timers are late on purpose.
+fn report_backlog(backlog: &ServiceBacklog, is_waiting: bool) -> Vec<Finding> {
+    let ServiceBacklog { service, dead_letters, blocked_inputs, failing_effects, overdue_seconds } = backlog;
+    let mut found = Vec::new();
+    if *dead_letters > 0 {
+        let text = format!("service {service} has {}", counted(*dead_letters, "dead letter"));
+        found.push(Finding::new(Condition::DeadLetters, text, "remove the cause and retry them, or discard them"));
+    }
+    if *blocked_inputs > 0 {
+        let text =
+            format!("service {service} has {} behind its dead letters", counted(*blocked_inputs, "blocked input"));
+        found.push(Finding::new(
+            Condition::BlockedInputs,
+            text,
+            "they go on once the dead letters of their keys are gone",
+        ));
+    }
+
+    for effect in failing_effects {
+        let text = format!("the effect {effect} of service {service} has failed, and is retried");
+        found.push(Finding::new(Condition::EffectFails, text, "check the system that it calls"));
+    }
+    if *overdue_seconds >= MAX_LAG && !is_waiting {
+        let text =
+            format!("a timer or effect of service {service} has been due for {}", show_seconds(*overdue_seconds));
+        found.push(Finding::new(Condition::TimersLate, text, "the service is overloaded, or an effect hangs"));
+    }
+    found
+}
+
+fn report_near_limit(NearLimit { partition, what, used, limit }: &NearLimit) -> Finding {
+    let text = format!("partition {partition} has {used} {what}, and its limit is {limit}");
+    Finding::new(
+        Condition::NearLimit,
+        text,
+        "docs/operate/limits.md says what happens at the limit, and how to make room",
+    )
+}
+
 fn report_large_aggregate(LargeAggregate { service, key, bytes, limit }: &LargeAggregate) -> Finding {
     Finding::new(
+        Condition::LargeAggregate,
         format!(
             "the aggregate {key:?} of service {service} has {}, and its limit is {}",
             show_size(*bytes),
@@ -270,6 +350,7 @@ fn report_large_aggregate(LargeAggregate { service, key, bytes, limit }: &LargeA
 fn report_partition_mismatch(PartitionMismatch { service, declared, actual }: &PartitionMismatch) -> Finding {
     let declared = counted(u64::from(*declared), "partition");
     Finding::new(
+        Condition::PartitionMismatch,
         format!(
             "service {service} is declared with {declared}, but its topic keeps the {actual} with which it was created"
         ),
@@ -278,51 +359,97 @@ fn report_partition_mismatch(PartitionMismatch { service, declared, actual }: &P
 }
 
 fn report_if_slow(latency: &StageLatency) -> Option<Finding> {
-    let node = latency.node;
-    let time = show_seconds(latency.current_seconds);
-    match &*latency.stage {
-        "sync" if latency.current_seconds >= SLOW_SYNC => Some(Finding::new(
-            format!("the disk of node {node} is slow: a sync takes {time}"),
-            "check that disk, and what else uses it. `corduroy latency` shows the effect on commits",
-        )),
-        "round-trip" if latency.current_seconds >= SLOW_ROUND_TRIP => Some(Finding::new(
-            format!("the link from node {node} to node {} is slow: a round trip takes {time}", latency.subject),
-            "check the network, and whether both nodes get enough processor time. `corduroy latency` shows all links",
-        )),
-        _ => None,
+    let StageLatency { node, stage, subject, .. } = latency;
+    let finding = match &**stage {
+        "sync" => Finding::new(
+            Condition::SlowDisk,
+            format!("the disk of node {node} is slow: a sync takes {}", slow_time(latency, &SYNC)?),
+            "check that disk, and what else uses it",
+        ),
+        "round-trip" => Finding::new(
+            Condition::SlowLink,
+            format!(
+                "the link from node {node} to node {subject} is slow: a round trip takes {}",
+                slow_time(latency, &ROUND_TRIP)?
+            ),
+            "check the network, and whether both nodes get enough processor time",
+        ),
+        "queue" | "majority" | "apply" => Finding::new(
+            Condition::SlowCommits,
+            format!("commits on node {node} are slow: the stage {stage} takes {}", slow_time(latency, &COMMIT)?),
+            "check the load of the nodes",
+        ),
+        // A command may wait for a deferred reply on purpose.
+        _ => return None,
+    };
+    Some(finding.on(*node))
+}
+
+/// The time that a stage takes, as text. `None`: it is within its limits.
+fn slow_time(latency: &StageLatency, limits: &LatencyLimits) -> Option<String> {
+    if latency.current_seconds >= limits.current {
+        Some(show_seconds(latency.current_seconds))
+    } else if latency.p50_seconds >= limits.median && latency.count >= MIN_DURATIONS {
+        Some(format!("{}, in the median of the last minute", show_seconds(latency.p50_seconds)))
+    } else if latency.tail_seconds >= limits.tail {
+        Some(format!("{} or more at times", show_seconds(latency.tail_seconds)))
+    } else {
+        None
     }
 }
 
 fn report_if_late(Consumer { kind, name, topic, lag, max_lag, lag_seconds, missed }: Consumer<'_>) -> Option<Finding> {
-    let text = match (lag, lag_seconds.filter(|seconds| *seconds >= MAX_LAG)) {
-        _ if missed > 0 => format!("{kind} {name:?} has missed {missed} records of {topic}, which are deleted"),
-        (Some(_), Some(seconds)) if max_lag.is_some() => format!(
-            "group {name:?} is {} records and {} behind in {topic}, where it has partitions without a committed offset",
+    let advice = "check that its consumer runs";
+    if missed > 0 {
+        let text = format!("{kind} {name:?} has missed {missed} records of {topic}, which are deleted");
+        return Some(Finding::new(Condition::ConsumerMissedRecords, text, advice));
+    }
+
+    let time = show_seconds(lag_seconds.filter(|seconds| *seconds >= MAX_LAG)?);
+    let text = match (lag, max_lag) {
+        (None, _) => format!("{kind} {name:?} is {time} behind in {topic}"),
+        (Some(lag), None) => format!("{kind} {name:?} is {lag} records and {time} behind in {topic}"),
+        (Some(_), Some(_)) => format!(
+            "group {name:?} is {} records and {time} behind in {topic}, where it has partitions without a committed offset",
             crate::groups::show_lag(lag, max_lag),
-            show_seconds(seconds)
         ),
-        (Some(lag), Some(seconds)) => {
-            format!("{kind} {name:?} is {lag} records and {} behind in {topic}", show_seconds(seconds))
-        }
-        _ => return None,
     };
-    Some(Finding::new(text, "check that its consumer runs. `corduroy consumers` lists all of them"))
+    Some(Finding::new(Condition::ConsumerBehind, text, advice))
+}
+
+/// Warns below twice the free space at which appends are refused.
+fn report_if_little_room(disk: &DiskUsage) -> Option<Finding> {
+    let room = disk.free_bytes.checked_sub(disk.low_bytes).filter(|room| *room < disk.low_bytes)?;
+    let text =
+        format!("the disk of node {} has room for only {} before appends are refused", disk.node, show_size(room));
+    Some(Finding::new(Condition::LittleDiskSpace, text, "enlarge the disk, or set a retention").on(disk.node))
 }
 
 fn report_if_filling(disk: &DiskUsage) -> Option<Finding> {
     let left = disk.seconds_left.filter(|left| (1..MIN_DISK_TIME).contains(left))?;
-    let most = disk.topics.iter().max_by_key(|topic| growth_within(topic, left))?;
+    let (cause, advice) = match &disk.other_files {
+        Some(other) => (
+            format!(
+                "files that belong to no topic have taken {} in the last {}",
+                show_size(other.bytes),
+                show_seconds(other.seconds as f64)
+            ),
+            "find out what else writes to that file system".to_owned(),
+        ),
+        None => {
+            let most = disk.topics.iter().max_by_key(|topic| growth_within(topic, left))?;
+            let cause = format!(
+                "topic {} grows by {} a day, judging by the last {}",
+                most.topic,
+                show_size(most.bytes_per_day.unsigned_abs()),
+                show_seconds(disk.observed_seconds as f64)
+            );
+            (cause, format!("limit it with `corduroy topics alter {} --retain SIZE`, or enlarge the disk", most.topic))
+        }
+    };
 
-    let text = format!(
-        "the disk of node {} will be full in {}: topic {} grows by {} a day, judging by the last {}",
-        disk.node,
-        show_seconds(left as f64),
-        most.topic,
-        show_size(most.bytes_per_day.unsigned_abs()),
-        show_seconds(disk.observed_seconds as f64)
-    );
-    let advice = format!("limit it with `corduroy topics alter {} --retain SIZE`, or enlarge the disk", most.topic);
-    Some(Finding::new(text, &advice))
+    let text = format!("the disk of node {} will be full in {}: {cause}", disk.node, show_seconds(left as f64));
+    Some(Finding::new(Condition::DiskFillsUp, text, &advice).on(disk.node))
 }
 
 /// The bytes by which a topic grows in this time, up to its limit.
@@ -352,49 +479,5 @@ impl Election {
             Some(ElectionReason::Start) => "the replicas were started, after a shutdown or a crash",
             None => &self.reason,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{super::Backup, *};
-
-    #[test]
-    fn durations_have_two_or_three_digits() {
-        let shown = [0.0, 0.00004, 0.0004, 0.3, 1.25, 90.0, 600.0, 9000.0, 300_000.0].map(show_seconds);
-        assert_eq!(shown, ["0 s", "0.04 ms", "0.4 ms", "300 ms", "1.2 s", "90 s", "10 min", "2.5 h", "3.5 days"]);
-    }
-
-    #[test]
-    fn hold_lists_the_work_of_services_and_retentions() {
-        let work = HeldWork { service: "billing".into(), effects: 1, timers: 0, events: 3 };
-        let hold = Hold { since: "noon".into(), services: vec![work], expired_records: [("clicks".into(), 10)].into() };
-        let warnings = Diagnostics { hold: Some(hold), ..Diagnostics::default() }.warnings();
-        let texts: Vec<&str> = warnings.iter().map(|finding| &*finding.text).collect();
-        assert!(texts[0].starts_with("the cluster is held since its restore at noon"), "{texts:?}");
-        assert_eq!(texts[1], "once it is resumed, service billing executes 1 pending effect, 3 unread events");
-        assert_eq!(texts[2], "once it is resumed, topic clicks loses 10 expired records");
-    }
-
-    #[test]
-    fn backup_needs_attention_unless_the_last_one_is_complete_and_recent() {
-        let warning = |runs: &[(&str, u64)]| {
-            let backup = |&(state, hours): &(&str, u64)| Backup {
-                at: String::new(),
-                age_seconds: hours * 3600,
-                took_seconds: 0.0,
-                state: state.into(),
-                destination: String::new(),
-                bytes: 0,
-                new_bytes: 0,
-                detail: "no space".into(),
-            };
-            let diagnostics = Diagnostics { backups: runs.iter().map(backup).collect(), ..Diagnostics::default() };
-            diagnostics.old_backup().pop().map(|finding| finding.text).unwrap_or_default()
-        };
-        assert_eq!(warning(&[("unfinished", 0), ("complete", 25)]), "");
-        assert_eq!(warning(&[("partial", 1)]), "there is no complete backup");
-        assert_eq!(warning(&[("unfinished", 1), ("complete", 30)]), "the last complete backup is 30 h old");
-        assert_eq!(warning(&[("failed", 1), ("complete", 2)]), "the last backup has failed: no space");
     }
 }

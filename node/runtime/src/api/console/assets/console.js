@@ -3,6 +3,8 @@
 
 // A <details> element that the user opened stays open when the part of the page around it is updated.
 Idiomorph.defaults.callbacks.beforeAttributeUpdated = (name, element) => !(name === "open" && element.localName === "details");
+// The chart of the first page is drawn by this script, so an update leaves it alone.
+Idiomorph.defaults.callbacks.beforeNodeMorphed = (old) => old.id !== "rates";
 
 // No updates while the tab is hidden.
 document.addEventListener("htmx:beforeRequest", (event) => {
@@ -43,9 +45,15 @@ if (rates) {
       if (data[0].length > 150) data.forEach((line) => line.shift());
     }
     before = now;
-    plot?.setData(data);
+    if (!plot) return draw();
+    plot.setData(data);
+    requestAnimationFrame(showLatest);
   };
+  // The legend has the latest values, unless the pointer is on the chart.
+  const showLatest = () => rates.matches(":hover") || plot?.setLegend({ idx: data[0].length - 1 });
   const draw = () => {
+    // A line needs two points.
+    if (data[0].length < 2) return;
     plot?.destroy();
     rates.hidden = false;
     const { axis, lines } = theme(rates);
@@ -53,13 +61,14 @@ if (rates) {
       width: rates.clientWidth,
       height: 150,
       tzDate: utc,
-      series: [{ label: "Time", value: "{HH}:{mm}:{ss}" }, { label: "Records per second", stroke: lines[0], width: 2 }, { label: "Commit p99, ms", scale: "ms", stroke: lines[3], width: 2 }],
+      series: [{ label: "Time", value: "{HH}:{mm}:{ss}" }, { label: "Records per second", stroke: lines[0], width: 2 }, { label: "Commit p99, ms", scale: "ms", stroke: lines[3], width: 2, value: (_, ms) => ms ?? "none" }],
       axes: [{ ...axis, values: "{HH}:{mm}:{ss}", space: 90, size: 30 }, { ...axis, stroke: lines[0] }, { ...axis, stroke: lines[3], scale: "ms", side: 1, grid: { show: false } }],
-      scales: { x: { range: () => [Math.min(data[0][0] ?? Infinity, Date.now() / 1000 - 60), Date.now() / 1000] }, y: fromZero, ms: fromZero },
+      scales: { x: { range: () => [data[0][0], data[0].at(-1)] }, y: fromZero, ms: fromZero },
     }, data, rates);
+    requestAnimationFrame(showLatest);
   };
   sample();
-  draw();
+  rates.addEventListener("mouseleave", () => requestAnimationFrame(showLatest));
   document.addEventListener("htmx:afterSettle", (event) => event.target.id === "live" && sample());
   addEventListener("resize", draw);
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", draw);

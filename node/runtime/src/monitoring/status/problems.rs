@@ -1,0 +1,135 @@
+//! Finds the conditions that make a cluster not healthy. Pure.
+use super::{ClusterReport, Condition, Finding, NodeState, StoppedService, health::counted};
+use corduroy_client::{NodeView, PartitionView, ServiceView};
+use std::collections::BTreeMap;
+
+/// Failed readiness checks that are named for each node, at most.
+const MAX_CHECKS: usize = 3;
+
+impl ClusterReport {
+    /// All problems.
+    pub(super) fn problems(&self) -> Vec<Finding> {
+        let nodes = &self.cluster.nodes;
+        let mut found = Vec::new();
+        found.extend(nodes.iter().filter_map(|node| self.report_if_down(node)));
+        found.extend(nodes.iter().filter_map(report_if_full));
+        found.extend(nodes.iter().flat_map(report_failed_checks));
+        found.extend(self.cluster.partitions.iter().filter_map(report_if_leaderless));
+        found.extend(report_shortages(&self.cluster.services));
+
+        found.extend(self.diagnostics.stopped_services.iter().map(report_stopped_service));
+        found.extend(self.diagnostics.nodes.iter().filter_map(report_if_damaged));
+        found.extend(self.diagnostics.failures.iter().map(|(node, error)| report_failed_diagnostics(*node, error)));
+        found
+    }
+
+    fn report_if_down(&self, node: &NodeView) -> Option<Finding> {
+        let id = node.id;
+        let witness = self.diagnostics.nodes.iter().find(|other| !other.disconnected.contains(&id));
+
+        let (text, advice) = match (node.replaced_by, node.pid, witness) {
+            (Some(successor), ..) => {
+                (format!("node {successor} takes the place of node {id}"), "wait until its replicas are copied")
+            }
+            (None, Some(_), _) => return None,
+            (None, None, Some(witness)) => (
+                format!("node {id} does not answer, but node {} still has a connection to it", witness.node),
+                "its process hangs or is paused, or its admin port is out of reach or refuses these credentials",
+            ),
+            (None, None, None) => (
+                format!("node {id} does not answer"),
+                "start it; its log says why it has stopped. If it runs, it hangs or is cut off. If it is lost for good, see `corduroy help members remove`",
+            ),
+        };
+        Some(Finding::new(Condition::NodeDown, text, advice).on(id))
+    }
+}
+
+fn report_if_full(node: &NodeView) -> Option<Finding> {
+    let disk = node.disk.as_ref().filter(|disk| disk.space != "plenty")?;
+    let text = format!("node {} refuses appends: its disk is {}", node.id, disk.space);
+    Some(Finding::new(Condition::DiskFull, text, "enlarge the disk, or set a retention").on(node.id))
+}
+
+/// Why a node that answers is not ready.
+fn report_failed_checks(node: &NodeView) -> Vec<Finding> {
+    if node.ready || node.pid.is_none() {
+        return Vec::new();
+    }
+
+    let id = node.id;
+    let mut lines = Vec::from_iter(node.waiting_for.iter().take(MAX_CHECKS).map(|check| format!("node {id}: {check}")));
+    match node.waiting_for.len() {
+        0 => lines.push(format!("node {id} is not ready")),
+        1..=MAX_CHECKS => {}
+        all => lines.push(format!("node {id}: and {} more", all - MAX_CHECKS)),
+    }
+
+    let advice = "`/readyz?verbose` on the HTTP port of a node lists all of its checks";
+    lines.into_iter().map(|line| Finding::new(Condition::NodeNotReady, line, advice).on(id)).collect()
+}
+
+fn report_if_leaderless(PartitionView { topic, partition, leader, .. }: &PartitionView) -> Option<Finding> {
+    let advice = "start a majority of the replicas, which `corduroy status --all` lists";
+    leader.is_none().then(|| Finding::new(Condition::NoLeader, format!("{topic}/{partition} has no leader"), advice))
+}
+
+/// The services that have too few running nodes. Those with the same problem share a finding.
+fn report_shortages(services: &[ServiceView]) -> Vec<Finding> {
+    let dropped = services.iter().find(|service| service.has_started && service.running.is_empty());
+
+    let mut problems: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for ServiceView { name, replication, running, has_started } in services {
+        let problem = match running.len() {
+            0 => "no running node".to_owned(),
+            nodes
+                if nodes >= *replication as usize
+                    && !has_started
+                    && let Some(ServiceView { name: old, .. }) = dropped =>
+            {
+                format!(
+                    "not started while no node runs {old}. If it is that service, give it the name {old} again. Otherwise delete that topic"
+                )
+            }
+            nodes if nodes >= *replication as usize => continue,
+            nodes if *has_started => format!("only {nodes} of {replication} nodes running"),
+            nodes => format!(
+                "not started, with {nodes} of {replication} nodes: start more, or lower the setting `replication`"
+            ),
+        };
+        problems.entry(problem).or_default().push(name);
+    }
+
+    let finding = |(problem, names): (String, Vec<&str>)| {
+        let noun = if names.len() == 1 { "service" } else { "services" };
+        let text = format!("{noun} {}: {problem}", names.join(", "));
+        Finding::new(Condition::ServiceLacksNodes, text, "`corduroy members` shows which nodes run each service")
+    };
+    problems.into_iter().map(finding).collect()
+}
+
+fn report_stopped_service(StoppedService { node, service, partitions, why, writer_nodes }: &StoppedService) -> Finding {
+    let nodes = Vec::from_iter(writer_nodes.iter().map(u64::to_string)).join(", ");
+    let writers = match writer_nodes.len() {
+        0 => "no node runs that build now".into(),
+        1 => format!("node {nodes} runs that build"),
+        _ => format!("nodes {nodes} run that build"),
+    };
+
+    let partitions = counted(partitions.len() as u64, "partition");
+    let text = format!("service {service} has stopped on node {node}, in {partitions}: {why}");
+    let advice = format!("{writers}. Node {node} still stores the entries and votes, so nothing is lost");
+    Finding::new(Condition::ServiceStopped, text, &advice).on(*node)
+}
+
+fn report_if_damaged(NodeState { node, damage, .. }: &NodeState) -> Option<Finding> {
+    let text = format!("the disk of node {node} has damage that is not repaired: {}", damage.as_ref()?);
+    let advice =
+        "start all nodes, so that it can fetch the data. docs/operate/operations.md says when to replace the node";
+    Some(Finding::new(Condition::DamagedDisk, text, advice).on(*node))
+}
+
+fn report_failed_diagnostics(node: u64, error: &str) -> Finding {
+    let text = format!("node {node} runs, but cannot be checked: {error}");
+    Finding::new(Condition::NoDiagnostics, text, "try again, and read its log").on(node)
+}
