@@ -161,7 +161,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A loop of a service or a projection has failed in the last two minutes"
+          summary: "A loop of a service, a projection or a call of a webhook has failed in the last two minutes"
           description: "`status` names the cause, and what helps."
 
       - alert: CorduroyRecentErrors

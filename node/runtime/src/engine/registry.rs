@@ -261,7 +261,7 @@ impl Registry {
 
     /// The backlog of each partition that this node leads.
     pub(crate) fn backlogs(&self) -> Vec<Backlog> {
-        self.enabled_hosts().flat_map(|host| host.backlogs(self.config.keep)).collect()
+        self.enabled_hosts().flat_map(|host| host.backlogs(self.config.keep, &self.effects)).collect()
     }
 
     pub(crate) fn host(&self, service: &str) -> Option<&Arc<ServiceHost>> {

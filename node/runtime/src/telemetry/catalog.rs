@@ -34,7 +34,7 @@ corduroy_log::declare_metrics! {
     DEAD_LETTERS: Gauge "corduroy_dead_letters" [service, partition];
     /// Age of the oldest of them.
     OLDEST_DEAD_LETTER: Gauge "corduroy_oldest_dead_letter_seconds" [service, partition];
-    /// For how long the oldest timer or attempt of an effect has been due.
+    /// For how long the oldest timer or attempt of an effect has been due. Without effects that have no time limit.
     OLDEST_TIMER: Gauge "corduroy_oldest_due_timer_seconds" [service, partition];
     /// Age of the oldest command whose reply is deferred and not given yet.
     OLDEST_DEFERRED_REPLY: Gauge "corduroy_oldest_deferred_reply_seconds" [service, partition];

@@ -204,6 +204,9 @@ impl Functions {
             },
             _ => no_call(Outcome::Skipped, String::new()),
         };
+        if response.outcome == Outcome::Failed {
+            services.loops().record_failure("a call of a webhook".into());
+        }
 
         let tried = Tried {
             call,

@@ -9,7 +9,7 @@ use crate::{
         leader::{LeaderContext, LeaderMessage, run_leader},
         replica::{Observer, Replica, ReplicaMachine, builds::build_of},
     },
-    service::{AnyService, state::State},
+    service::{AnyService, EffectFunctions, state::State},
 };
 use corduroy_log::{Log, Machine, ServiceBuild, ServiceFault, Timestamp, world};
 use corduroy_proto::runtime as pb;
@@ -145,15 +145,20 @@ fn failing_effects(state: &State) -> BTreeSet<String> {
 }
 
 impl LedReplica {
-    fn backlog(&self, keep: StateLimits) -> Backlog {
+    fn backlog(&self, keep: StateLimits, functions: &EffectFunctions) -> Backlog {
         let LedReplica { replica, now } = self;
         let state = replica.state();
-        let effects = state.effect_queues().filter_map(|(_, mut timers)| Some(timers.next()?.due));
+        let service = replica.service.info().name;
+        // An effect without a time limit may wait on purpose, so it is never late.
+        let may_wait =
+            |effect: &str| functions.get(&(service, effect)).is_some_and(|found| found.timeout == Duration::MAX);
+        let limited = state.effect_queues().filter(|(queue, _)| !may_wait(&queue.effect));
+        let effects = limited.filter_map(|(_, mut timers)| Some(timers.next()?.due));
         let oldest_unanswered = replica.with_commands(|commands| commands.oldest_unanswered(keep));
 
         let age = |time: Option<u64>| Duration::from_micros(time.map_or(0, |time| now.0.saturating_sub(time)));
         Backlog {
-            service: replica.service.info().name,
+            service,
             partition: replica.partition,
             dead_letters: state.letter_map().len(),
             blocked_inputs: state.parked().map(|(_, inputs)| inputs.len()).sum(),
@@ -272,8 +277,8 @@ impl ServiceHost {
     }
 
     /// The backlog of each partition that this node leads.
-    pub(crate) fn backlogs(&self, keep: StateLimits) -> Vec<Backlog> {
-        self.led_replicas().map(|led| led.backlog(keep)).collect()
+    pub(crate) fn backlogs(&self, keep: StateLimits, functions: &EffectFunctions) -> Vec<Backlog> {
+        self.led_replicas().map(|led| led.backlog(keep, functions)).collect()
     }
 
     /// The work that is due in each partition that this node leads.

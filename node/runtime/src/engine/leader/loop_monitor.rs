@@ -124,8 +124,8 @@ impl LoopMonitor {
         all.insert(name, LoopState { reporter: None, failures, last_panic, is_down: true });
     }
 
-    /// Records that a loop has failed, by a panic or an error, and begins again.
-    pub(crate) fn record_failure(&self, name: String) {
+    /// Records that a loop has failed, by a panic or an error, and begins again. `status` warns of that for two minutes.
+    pub fn record_failure(&self, name: String) {
         self.failed_at.lock().expect("the lock is not poisoned").insert(name, Instant::now());
     }
 

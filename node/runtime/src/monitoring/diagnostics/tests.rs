@@ -8,7 +8,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// A command sets the length of a text. The length 0 has an effect.
+/// A command sets the length of a text. The lengths 0 and 2 have effects.
 struct Notes;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -25,13 +25,28 @@ impl Effect for Announce {
     }
 }
 
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct AwaitReader;
+
+impl Effect for AwaitReader {
+    const NAME: &str = "await-reader";
+    const TIMEOUT: Duration = Duration::MAX;
+    type Service = Notes;
+
+    fn id(&self) -> String {
+        String::new()
+    }
+}
+
 contract!(Notes { name: "notes", command: u32, event: u32, state: String });
 
 impl Aggregate for Notes {
     fn decide(&self, _: &String, length: u32, cx: &mut Decide<Self>) -> Result<(), Refusal> {
         cx.emit(length);
-        if length == 0 {
-            cx.effect(Announce);
+        match length {
+            0 => cx.effect(Announce),
+            2 => cx.effect(AwaitReader),
+            _ => {}
         }
         Ok(())
     }
@@ -116,5 +131,17 @@ fn failing_effect_is_a_warning_and_so_is_its_dead_letter() {
         assert_eq!(warnings(&cluster).await, ["the effect announce of service notes has failed, and is retried"]);
         sim.sleep(Duration::from_secs(20)).await;
         assert_eq!(warnings(&cluster).await, ["service notes has 1 dead letter"]);
+    });
+}
+
+#[test]
+fn effect_without_a_time_limit_is_never_late() {
+    ServiceSim::seed(1).run(async |sim| {
+        let wait = |_: Job<AwaitReader>| std::future::pending();
+        let cluster = sim.cluster(1, move |node| node.service(Notes).effect(wait)).await;
+        cluster.command::<Notes>("a", &2).await.expect("the service runs");
+
+        sim.sleep(Duration::from_mins(6)).await;
+        assert_eq!(warnings(&cluster).await, [""; 0]);
     });
 }

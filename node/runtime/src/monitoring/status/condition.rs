@@ -166,7 +166,7 @@ conditions! {
     EffectFails "effect-fails" Warning Timers;
     /// A timer or an effect has been due for five minutes.
     TimersLate "timers-late" Warning Timers;
-    /// A loop of a service or a projection has failed in the last two minutes.
+    /// A loop of a service, a projection or a call of a webhook has failed in the last two minutes.
     LoopFails "loop-fails" Warning Nodes;
     /// A request was answered with 500, or a webhook has missed events, in the last ten minutes.
     RecentErrors "recent-errors" Warning Nodes;

@@ -228,7 +228,11 @@ fn report_node(state: &NodeState) -> Vec<Finding> {
     let mut found = Vec::new();
     for name in &state.failed_loops {
         let text = format!("node {node}: {name} has failed in the last two minutes");
-        found.push(Finding::new(Condition::LoopFails, text, "it is started again. The log of the node has the error"));
+        found.push(Finding::new(
+            Condition::LoopFails,
+            text,
+            "it is tried again. The error is in the log of the node, or in the attempts of the webhook",
+        ));
     }
     for error in &state.recent_errors {
         let text = format!("node {node}: {error} in the last ten minutes");
