@@ -73,7 +73,7 @@ pub trait Contract: 'static {
     /// State of one aggregate.
     type State: Storable + Serialize + Default;
     /// The answer to a command.
-    type Reply: Storable + Default;
+    type Reply: Storable + Serialize + Default;
 
     /// Decodes an event, which may have an earlier form: see `upcast` in [`contract!`].
     ///

@@ -14,6 +14,8 @@ pub trait Aggregate: Contract<Reply: From<<Self as Contract>::State>> + Send + S
     const PARTITIONS: u32 = 1;
     /// See [`Service::PARKS`].
     const PARKS: bool = true;
+    /// See [`Service::PRIVATE_COMMANDS`].
+    const PRIVATE_COMMANDS: bool = false;
     /// The names of the indexes in [`Aggregate::index`].
     const INDEXES: &'static [&'static str] = &[];
     /// Increase it when [`Aggregate::index`] changes, so that the indexes are rebuilt.
@@ -70,6 +72,7 @@ pub trait Aggregate: Contract<Reply: From<<Self as Contract>::State>> + Send + S
 impl<A: Aggregate> Service for A {
     const PARTITIONS: u32 = <A as Aggregate>::PARTITIONS;
     const PARKS: bool = <A as Aggregate>::PARKS;
+    const PRIVATE_COMMANDS: bool = <A as Aggregate>::PRIVATE_COMMANDS;
     const INDEXES: &'static [&'static str] = <A as Aggregate>::INDEXES;
     const INDEX_VERSION: u16 = <A as Aggregate>::INDEX_VERSION;
     const STATE_VERSION: u32 = <A as Aggregate>::STATE_VERSION;

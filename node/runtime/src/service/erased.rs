@@ -20,6 +20,7 @@ pub(crate) struct ServiceInfo {
     pub index_version: u32,
     pub state_version: u32,
     pub event_format: u32,
+    pub has_private_commands: bool,
     /// The topics that it reads.
     pub topics: Vec<String>,
     /// Where it begins in each of them.
@@ -134,6 +135,7 @@ pub(crate) fn erase<S: Service>(service: Arc<S>) -> Arc<dyn AnyService> {
         },
         state_version: S::STATE_VERSION,
         event_format: S::EVENT_FORMAT,
+        has_private_commands: S::PRIVATE_COMMANDS,
         topics: sources.topics(),
         starts: sources.starts(),
         peers: sources.services.clone(),

@@ -139,6 +139,9 @@ pub trait Service: Contract + Send + Sync + Sized {
     /// Whether an event or timer waits while there is a dead letter with its key. Commands of clients never wait. Set
     /// it to `false` if the order of inputs does not matter.
     const PARKS: bool = true;
+    /// Set it if commands or replies have secrets, such as passwords, that events do not have. The log then stores only the name of a
+    /// client's command, and `why` and `requests` show neither its input nor its reply. A dead letter still has the whole command.
+    const PRIVATE_COMMANDS: bool = false;
     /// The names of the indexes in [`Service::index`]. Without any, that function is not called.
     const INDEXES: &'static [&'static str] = &[];
     /// Increase it when [`Service::index`] changes, so that the indexes are rebuilt.

@@ -1,4 +1,4 @@
-//! `Serialize` for the events, commands and states of the services, from their descriptors.
+//! `Serialize` for the events, commands, replies and states of the services, from their descriptors.
 use crate::{account, activity, campaign, delivery, order, payment, stock, voucher};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, MessageDescriptor, Value};
@@ -10,12 +10,13 @@ const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/des
 static MESSAGES: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(FILE_DESCRIPTOR_SET).expect("the descriptors are generated"));
 
-/// Implements `Serialize` for the `Event`, the `Command` and the named state of each service.
+/// Implements `Serialize` for the `Event`, the `Command`, the `Reply` and the named state of each service.
 macro_rules! serialize {
     ($($service:ident::$state:ident),*) => {
         $(
             serialize!($service, Event, serialize_variant);
             serialize!($service, Command, serialize_variant);
+            serialize!($service, Reply, DynamicMessage::serialize);
             serialize!($service, $state, DynamicMessage::serialize);
         )*
     };

@@ -58,7 +58,7 @@ impl CommandOptions {
         }
     }
 
-    /// The cause that the log stores for a command with these options. The leader sets its expiry.
+    /// The cause that the log stores for a command with these options. The leader sets its expiry and its content.
     fn to_cause(&self, key: &str, fingerprint: u64) -> pb::CommandCause {
         pb::CommandCause {
             id: self.id.to_bytes(),
@@ -70,6 +70,7 @@ impl CommandOptions {
             request: self.request,
             key: key.to_owned(),
             trace: TraceContext::current().map(TraceContext::to_stored).unwrap_or_default(),
+            content: None,
         }
     }
 }

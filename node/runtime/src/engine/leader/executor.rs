@@ -21,7 +21,7 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_log::{CommandBatch, Limits, NewRecord, PartitionId, Timestamp, world::panic_message};
-use corduroy_proto::runtime::{self as pb, answer, step::Cause};
+use corduroy_proto::runtime::{self as pb, answer, command_cause::Content, step::Cause};
 use prost::Message;
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -53,6 +53,10 @@ const STEP_BYTES: usize = 64;
 const RECORD_BYTES: usize = 64;
 /// How often an input is tried before it becomes a dead letter, if it asks to be retried every time.
 const MAX_ATTEMPTS: u32 = 10;
+/// The largest command of a client that its step stores, in bytes.
+const MAX_STORED_COMMAND: usize = 512;
+/// Bytes of the name of a command that its step stores instead, at most.
+const MAX_STORED_NAME: usize = 64;
 
 /// The leader state, and the next command batch.
 ///
@@ -345,6 +349,7 @@ impl Executor {
 
     /// Executes a command of a client.
     pub(crate) fn execute_command(&mut self, cause: pb::CommandCause, command: &Bytes) -> StepResult {
+        let cause = pb::CommandCause { content: Some(self.content_to_store(command)), ..cause };
         let command_id = self.add_command(&cause);
         let input = pb::Input {
             key: cause.key.clone(),
@@ -353,6 +358,18 @@ impl Executor {
             ..pb::Input::default()
         };
         self.execute(Cause::Command(cause), &input, command_id, None)
+    }
+
+    /// What the log keeps of a client's command. A small one is stored as it is, because finding its name would cost more.
+    fn content_to_store(&self, command: &Bytes) -> Content {
+        let info = self.service.info();
+        if command.len() <= MAX_STORED_COMMAND && !info.has_private_commands {
+            return Content::Input(command.clone());
+        }
+
+        let mut name = catch_unwind(AssertUnwindSafe(|| info.decoder.command(command).name)).unwrap_or_default();
+        name.truncate(name.floor_char_boundary(MAX_STORED_NAME));
+        if info.has_private_commands { Content::Private(name) } else { Content::Large(name) }
     }
 
     /// Executes the commands that an event of a source is routed to.
