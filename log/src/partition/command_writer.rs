@@ -111,6 +111,12 @@ impl Partition {
         applied.log_start().position.index..applied.next_index()
     }
 
+    /// The Raft index from which on no command batch is missing, not even one without events. 0: the replica has all.
+    #[doc(hidden)]
+    pub fn first_complete_index(&self) -> u64 {
+        self.core.applied.log_start().history
+    }
+
     /// The accepted command batches from a Raft index on, with their indexes, also those without events. At least one if there is one,
     /// and about `max_bytes`.
     ///

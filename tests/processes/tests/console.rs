@@ -13,7 +13,7 @@ const VOUCHERS: usize = 2;
 /// Maximum age of events in the voucher service. Older ones become dead letters.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
-const PAGES: [&str; 32] = [
+const PAGES: [&str; 33] = [
     "/",
     "/_corduroy/console/topics",
     "/_corduroy/console/topics/order",
@@ -24,6 +24,7 @@ const PAGES: [&str; 32] = [
     "/_corduroy/console/consumers",
     "/_corduroy/console/consumers/order?kind=service&name=payment",
     "/_corduroy/console/groups",
+    "/_corduroy/console/requests",
     "/_corduroy/console/why",
     "/_corduroy/console/latency",
     "/_corduroy/console/disks",

@@ -194,7 +194,8 @@ fn operator_removes_inputs_during_a_pause(terminal: &Terminal, writer: &str) {
     assert!(terminal.run(1, &format!("timers cancel {timer} --reason late")).contains("will never execute"));
     terminal.run(0, &format!("timers cancel {timer} --reason late --yes"));
     assert_eq!(terminal.json("timers"), json!([]));
-    assert!(terminal.run(0, "why visits").contains("cancellation of timer"));
+    assert!(terminal.run(0, "why visits").contains(&format!("cancellation of timer {timer}")));
+    assert!(terminal.run(0, "requests --outcome succeeded,waiting").contains("counter/visits"));
 
     fs::write(terminal.up.dir().join("additions.txt"), "{\"amount\":100}\n").unwrap();
     terminal.run(0, "append additions --key visits --file additions.txt");

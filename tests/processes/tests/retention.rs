@@ -190,7 +190,8 @@ async fn every_reader_is_told_about_deleted_records() {
     http.wait_for(0, webhook, |shown| shown["results"].to_string().contains(missed)).await;
     http.wait_for(0, "/_corduroy/errors", |errors| errors.to_string().contains(missed)).await;
 
-    http.wait_for(0, &format!("/_corduroy/why/order%2F{order}"), |story| story["steps"] == json!([])).await;
+    let story = http.wait_for(0, &format!("/_corduroy/why/order%2F{order}"), |story| story["steps"] == json!([])).await;
+    assert!(story["gaps"].to_string().contains("the steps of order/"), "{story}");
     let past = http.get(0, &format!("/_corduroy/inspect/payment/{user}")).await;
     assert_eq!((past.status, past.problem()), (410, "no-longer-kept"), "{past:?}");
     let resumed = http.get(0, "/notifications?after=0:0-0").await;

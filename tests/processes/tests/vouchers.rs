@@ -215,6 +215,11 @@ async fn why_shows_the_events_of_an_order_in_all_services() {
         let events = timeline.iter().flat_map(|step| step["events"].as_array().unwrap());
         let events: Vec<&str> = events.map(|event| event["event"].as_str().unwrap()).collect();
         assert_eq!(story["gaps"], json!([]), "{story}");
+        let request = &story["request"];
+        assert_eq!([&request["outcome"], &request["name"]], ["succeeded", "Checkout"], "{request}");
+        assert!(request["input"].is_object() && request["result"].is_object(), "{request}");
+        let listed = callers.get(node, "/_corduroy/requests?service=order&outcome=succeeded").await.body;
+        assert!(listed["requests"].as_array().unwrap().iter().any(|row| row["id"] == request["id"]), "{listed}");
         let place =
             |name| events.iter().position(|event| *event == name).unwrap_or_else(|| panic!("{name}: {events:?}"));
         let steps = [

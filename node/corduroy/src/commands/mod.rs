@@ -24,6 +24,7 @@ pub(crate) mod new;
 mod node;
 mod read;
 mod rehearse;
+mod requests;
 mod restore;
 mod services;
 mod status;
@@ -120,6 +121,7 @@ pub(crate) fn builtin() -> Vec<Subcommand> {
         Subcommand::new(OPERATIONS, "timers", |args, _, format| timers::run(args, format)),
         Subcommand::new(DIAGNOSIS, "consumers", |args, _, format| diagnostics::consumers(&args, format)),
         Subcommand::new(DIAGNOSIS, "latency", |args, _, format| diagnostics::latency(&args, format)),
+        Subcommand::new(DIAGNOSIS, "requests", |args, _, format| requests::run(&args, format)),
         Subcommand::new(DIAGNOSIS, "why", |args, _, format| why::run(&args, format)),
         Subcommand::new(DIAGNOSIS, "disks", |args, _, format| diagnostics::disks(&args, format)),
         Subcommand::new(DIAGNOSIS, "backups", |args, _, format| diagnostics::backups(&args, format)),

@@ -74,13 +74,21 @@ pub struct Decoder {
     event: fn(&[u8]) -> Option<Content>,
     command: fn(&[u8]) -> Option<Content>,
     state: fn(&[u8]) -> Option<Value>,
+    reply: fn(&[u8]) -> Option<Value>,
     is_event: fn(&[u8]) -> bool,
     event_names: fn() -> Vec<String>,
 }
 
 impl Default for Decoder {
     fn default() -> Self {
-        Decoder { event: |_| None, command: |_| None, state: |_| None, is_event: |_| false, event_names: Vec::new }
+        Decoder {
+            event: |_| None,
+            command: |_| None,
+            state: |_| None,
+            reply: |_| None,
+            is_event: |_| false,
+            event_names: Vec::new,
+        }
     }
 }
 
@@ -91,6 +99,7 @@ impl Decoder {
             event: |bytes| Content::named(&S::read_event(bytes).ok().filter(S::knows)?),
             command: |bytes| Content::named(&S::Command::from_stored(bytes).ok()?),
             state: |bytes| serde_json::to_value(S::State::from_answer(bytes).ok()?).ok(),
+            reply: |bytes| serde_json::to_value(S::Reply::from_answer(bytes).ok()?).ok(),
             is_event: |bytes| {
                 S::Event::from_stored(bytes)
                     .is_ok_and(|event| event.to_stored().is_ok_and(|again| again.len() == bytes.len()))
@@ -122,6 +131,11 @@ impl Decoder {
     /// Decodes the state of an aggregate.
     pub fn state(&self, bytes: &[u8]) -> Content {
         (self.state)(bytes).map_or_else(|| Content::untyped(bytes), |data| Content { name: String::new(), data })
+    }
+
+    /// Decodes the reply to a command.
+    pub(crate) fn reply(&self, bytes: &[u8]) -> Value {
+        (self.reply)(bytes).unwrap_or_else(|| Content::untyped(bytes).data)
     }
 
     /// See [`Service::event_names`].

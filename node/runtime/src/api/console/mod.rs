@@ -31,6 +31,7 @@ mod dead_letters;
 mod diagnostics;
 mod errors;
 mod groups;
+mod requests;
 mod retention;
 mod search;
 mod services;
@@ -135,6 +136,7 @@ pub(crate) fn first_pages() -> Vec<ConsolePage> {
         ConsolePage::new("groups/{group}", get(groups::one)),
         ConsolePage::new("groups/{group}/reset", post(groups::reset)),
         ConsolePage::new("groups/{group}/delete", post(groups::delete)),
+        ConsolePage::new("requests", get(requests::page)).link("Diagnosis", "Requests", Right::Metrics),
         ConsolePage::new("why", get(why::page)).link("Diagnosis", "Why", Right::Metrics),
         ConsolePage::new("errors", get(errors::page)).link("Diagnosis", "Errors", Right::Metrics),
         ConsolePage::new("latency", get(diagnostics::latency)).link("Diagnosis", "Latency", Right::Metrics),

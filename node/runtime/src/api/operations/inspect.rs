@@ -1,7 +1,7 @@
 //! `/_corduroy/inspect`: shows the state of an aggregate (the entity with one key in a service) at a point in time, and the
 //! events behind it. The state is computed by replaying the log through `evolve`, the service's function from a state and an
 //! event to the next state.
-use super::dead_letters as letters;
+use super::{dead_letters as letters, timers};
 use crate::{
     api::http::{Call, Json, Path, Problem, ProblemKind, Query, Routes, ServicePartition, get, idempotency, time},
     engine::calls::{AggregateHistory, HistoryEvent, ReplayEnd},
@@ -94,8 +94,8 @@ pub(crate) fn cause_text(at: &ServicePartition<'_>, cause: &Cause) -> String {
             format!("a state of {}/{} before {}", source.topic, source.partition, source.offset)
         }
         Cause::Source(source) => format!("{}/{} at {}", source.topic, source.partition, source.offset),
-        Cause::Timer(id) => format!("timer {}", letters::id_of(at, *id)),
-        Cause::Effect(id) => format!("effect {}", letters::id_of(at, *id)),
+        Cause::Timer(id) => format!("timer {}", timers::id_of(at, *id)),
+        Cause::Effect(id) => format!("effect {}", timers::id_of(at, *id)),
         Cause::Schedule(_) => "schedule".into(),
         Cause::Parked(key) => format!("input that was blocked by a dead letter of {key}"),
         Cause::Redrive(redrive) => format!("retry of dead letter {}", letters::id_of(at, redrive.letter)),
@@ -107,7 +107,7 @@ pub(crate) fn cause_text(at: &ServicePartition<'_>, cause: &Cause) -> String {
         Cause::Cancel(cancel) => {
             let principal = cancel.command.as_ref().map_or("", |command| command.principal.as_str());
             let by = if principal.is_empty() { "" } else { " by " };
-            format!("cancellation of timer {}{by}{principal}: {}", letters::id_of(at, cancel.timer), cancel.reason)
+            format!("cancellation of timer {}{by}{principal}: {}", timers::id_of(at, cancel.timer), cancel.reason)
         }
     }
 }

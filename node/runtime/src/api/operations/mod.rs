@@ -3,11 +3,12 @@
 //! - `services`: pauses and resumes a service, and skips an event of its sources.
 //! - `dead_letters` and `timers` of all services.
 //! - `states`: the current states of a service. `inspect`: one aggregate at a point in time.
-//! - `why`: the steps of a request in all services.
+//! - `requests`: the latest requests and their outcomes. `why`: the steps of a request in all services.
 //! - `groups`: consumer groups.
 mod dead_letters;
 pub(crate) mod groups;
 mod inspect;
+pub(crate) mod requests;
 pub(crate) mod services;
 mod states;
 pub(crate) mod timers;
@@ -30,6 +31,7 @@ pub(crate) fn routes() -> Routes {
         timers::routes(),
         states::routes(),
         inspect::routes(),
+        requests::routes(),
         why::routes(),
         groups::routes(),
     ];

@@ -103,6 +103,11 @@ struct TimerId<'i> {
     number: u64,
 }
 
+/// The id of a timer or an effect, as all commands and pages show it.
+pub(super) fn id_of(at: &ServicePartition<'_>, number: u64) -> String {
+    format!("{}-{}-t{number}", at.service, at.partition)
+}
+
 fn parse_id(id: &str) -> Option<TimerId<'_>> {
     let mut parts = id.rsplitn(3, '-');
     let number = parts.next()?.strip_prefix('t')?.parse().ok()?;
@@ -158,7 +163,7 @@ impl Timer {
         let in_progress = timer.effect.is_some() && timer.due <= call.now().0 && is_running;
 
         let timer = Timer {
-            id: format!("{}-{}-t{}", at.service, at.partition, stable_id(&timer)),
+            id: id_of(&at, stable_id(&timer)),
             kind: if timer.effect.is_some() { "effect" } else { "timer" }.to_owned(),
             service: at.service.to_owned(),
             name: name_of(&timer) + if in_progress { ", in progress" } else { "" },

@@ -1,32 +1,35 @@
-//! `/_corduroy/why/{key}`: shows the story of an aggregate key, an idempotency key or a trace as JSON. The story consists of the
+//! `/_corduroy/why/{key}`: shows the outcome and the story of an aggregate key, an idempotency key or a trace as JSON. The story consists of the
 //! steps in all services that concern the key, with their causes and consequences. A step is one input that a service has
 //! processed, with its results. `monitoring/story` does the search.
-use super::{dead_letters::id_of, inspect::cause_text};
+use super::{
+    dead_letters,
+    inspect::cause_text,
+    requests::{Payloads, Readable, RequestJson, SEARCHES, content_of, gap_text, name_of, seconds_between},
+    timers,
+};
 use crate::{
     api::http::{Call, Json, Path, Problem, Query, Routes, ServicePartition, get, time},
-    engine::calls::Services,
-    monitoring::story::{self, Question, Step},
+    monitoring::story::{self, Outcome, Pending, Question, Request, Step, StoryStep, UnseenCause},
     security::access::Right,
-    service::Decoder,
+    service::state::stable_id,
 };
 use axum::http::StatusCode;
-use corduroy_proto::runtime::{self as pb, answer::Outcome, step::Cause};
+use corduroy_log::Record;
+use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
+use serde_json::Value;
 
-/// A search reads whole logs, so a node runs only a few at once.
-static SEARCHES: Semaphore = Semaphore::const_new(2);
-/// Maximum number of events that are listed for one step.
-const MAX_EVENTS: usize = 20;
+/// Maximum number of events, or of other results of one kind, that are listed for one step.
+const MAX_LISTED: usize = 20;
 
 pub(super) fn routes() -> Routes {
     // The handler checks the rights to the services that it searches.
     let story = get(story)
         .signed_in()
-        .summary("List the steps of a key, an idempotency key or a trace in all services")
+        .summary("Get the outcome and the steps of a key, an idempotency key or a trace in all services")
         .query::<StoryQuery>()
-        .json::<StoryJson>(StatusCode::OK, "the steps, each after its cause")
+        .json::<StoryJson>(StatusCode::OK, "the outcome, and the steps, each after its cause")
         .refuses(&["rule-violated"]);
     Routes::new().route("/_corduroy/why/{key}", story)
 }
@@ -40,19 +43,23 @@ struct StoryQuery {
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct StoryJson {
-    /// Each after the step that has caused it. Empty: nothing has this key.
-    pub steps: Vec<StepJson>,
+    /// The latest request of a client, or else the latest one. Null: nothing has this key.
+    pub request: Option<RequestJson>,
     /// Why steps may be missing, one sentence each.
     pub gaps: Vec<String>,
+    /// The steps of all requests, the oldest request first. Each is after the step that has caused it.
+    pub steps: Vec<StepJson>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct StepJson {
-    /// Number of steps that have led to it. Its cause is the last step before it with a lower depth.
+    /// The request that begins with this step. Null in its other steps.
+    pub request: Option<RequestJson>,
+    /// Number of steps above it. Its cause is the last step before it with a lower depth, unless it has `unseenCause`.
     pub depth: usize,
     pub at: String,
-    /// Since the last step with depth 0. Each partition has its own log time, so it can be a little below 0.
+    /// Since the first step of its request.
     pub after_seconds: f64,
     pub service: String,
     pub partition: u32,
@@ -62,12 +69,18 @@ pub(crate) struct StepJson {
     pub cause: String,
     /// Its cause is an event of a source, and not a command, a timer or the result of an effect.
     pub from_source: bool,
+    /// Why the step that has caused it is not shown.
+    pub unseen_cause: Option<String>,
+    /// The fields of its command, if a client has sent one and the log has them.
+    pub input: Value,
     /// Its first 20 events.
     pub events: Vec<EventJson>,
-    /// Its other results: refusals, timers, effects and dead letters.
+    /// Its other results: answers, timers, effects and dead letters.
     pub results: Vec<String>,
-    /// It has made a dead letter, or an attempt has failed.
-    pub failed: bool,
+    /// `failed`: it has made a dead letter. `refused`: it has refused a command. `retry`: an attempt has failed, and another one follows.
+    pub trouble: Option<String>,
+    /// Its service only follows the request, in several steps that cause nothing else.
+    pub routine: bool,
     pub trace_id: Option<String>,
 }
 
@@ -76,6 +89,8 @@ pub(crate) struct EventJson {
     pub offset: u64,
     /// Empty: this node cannot decode it.
     pub event: String,
+    /// Its fields. Null: the event has more than 16 KiB, or the response has 1 MiB of them.
+    pub data: Value,
 }
 
 async fn story(
@@ -84,14 +99,11 @@ async fn story(
     Query(query): Query<StoryQuery>,
 ) -> Result<Json<StoryJson>, Problem> {
     let since = query.since.map_or(Ok(0), |text| time::parse("since", &text))?;
-    call.log()?;
-    let all = call.services().started();
-    let (services, hidden): (Vec<String>, Vec<String>) =
-        all.iter().cloned().partition(|name| call.principal().may(Right::Read(name)));
+    let Readable { services, hidden } = Readable::of(&call)?;
 
-    let named = asked.split_once('/').filter(|(service, _)| all.iter().any(|name| name == service));
+    let named = asked.split_once('/').filter(|(service, _)| services.iter().chain(&hidden).any(|name| name == service));
     let service = named.map(|(service, _)| service);
-    if let Some(service) = service.or(hidden.first().filter(|_| services.is_empty()).map(String::as_str)) {
+    if let Some(service) = service {
         call.principal().require(Right::Read(service))?;
     }
 
@@ -103,72 +115,179 @@ async fn story(
     }
 
     let consistency = call.consistency_without_session();
-    let question = Question { key, service: service.map(str::to_owned), since, services, consistency };
+    let question = Question { key, service: service.map(str::to_owned), since, services, hidden, consistency };
     let _slot = call.entrance().share().search_slot().await;
     let permit = SEARCHES.acquire().await;
     let mut story = Box::pin(story::find(call.services(), &question)).await;
-    if story.steps.is_empty() && story.gaps.is_empty() && service.is_some() {
+    if story.requests.is_empty() && service.is_some() {
         // An idempotency key may begin with the name of a service, too.
         let question = Question { key: asked.clone(), service: None, ..question };
         story = Box::pin(story::find(call.services(), &question)).await;
     }
     drop(permit);
 
-    let mut gaps: Vec<String> =
-        story.gaps.iter().map(|(partition, why)| format!("{partition} cannot be read: {why}")).collect();
-    gaps.extend((story.earlier > 0).then(|| format!("{} earlier steps with this key are left out", story.earlier)));
-    gaps.extend(story.is_cut.then(|| format!("the story is cut after {} steps", story.steps.len())));
-    gaps.extend((!hidden.is_empty()).then(|| "there are services that you may not read".to_owned()));
+    // The latest request first, in case that not all payloads fit.
+    let mut payloads = Payloads::new(call.services());
+    let described = Vec::from_iter(story.requests.iter().rev().map(|request| describe(&mut payloads, request)));
+    let steps = Vec::from_iter(described.into_iter().rev().flatten());
 
-    let mut began = 0;
-    let mut steps = Vec::new();
-    for (depth, step) in &story.steps {
-        began = if *depth == 0 { step.time } else { began };
-        steps.push(StepJson::new(call.services(), step, *depth, began));
+    let requests = steps.iter().filter_map(|step| step.request.as_ref());
+    let request = requests.max_by_key(|request| request.id.is_some()).cloned();
+    Ok(Json(StoryJson { request, gaps: story.gaps.iter().map(gap_text).collect(), steps }))
+}
+
+fn partition_of(step: &Step) -> ServicePartition<'_> {
+    ServicePartition { service: &step.service, partition: step.partition }
+}
+
+/// The steps of a request. The first one has its summary.
+fn describe(payloads: &mut Payloads<'_>, request: &Request) -> Vec<StepJson> {
+    let mut summary = Some(summary(payloads, request));
+    let step = |at| StepJson { request: summary.take(), ..StepJson::new(payloads, request, at) };
+    (0..request.steps.len()).map(step).collect()
+}
+
+fn summary(payloads: &mut Payloads<'_>, request: &Request) -> RequestJson {
+    let main = request.main();
+    let mut summary = RequestJson {
+        outcome: request.outcome.name().into(),
+        seconds: request.ended().map(|time| seconds_between(request.began(), time)),
+        at: time::show(request.began()),
+        waits_for: waits_for(request),
+        ..RequestJson::new(payloads, &main.step, &main.progress)
+    };
+
+    if summary.id.is_none() {
+        summary.name = cause_of(payloads, request, 0);
     }
-    Ok(Json(StoryJson { steps, gaps }))
+    if request.outcome == Outcome::Unknown {
+        summary.reason = Some(unseen_text(main).unwrap_or_else(|| "some of its steps cannot be seen".into()));
+    }
+    summary
+}
+
+/// Describes what has not happened yet. Timers for later and readers that run matter only while the request waits.
+fn waits_for(request: &Request) -> Vec<String> {
+    let mut texts = Vec::new();
+    for StoryStep { step, pending, .. } in &request.steps {
+        let at = partition_of(step);
+        for pending in pending.iter().filter(|pending| pending.is_unfinished() || request.outcome == Outcome::Waiting) {
+            let text = match pending {
+                Pending::Timer(timer) => timer_text(&at, timer),
+                Pending::Letter { id, reason } => {
+                    format!("a redrive or a discard of dead letter {} ({reason})", dead_letters::id_of(&at, *id))
+                }
+                Pending::Parked => format!("earlier inputs with the same key in {at}"),
+                Pending::Reader { service, is_paused: true } => format!("service {service}, which is paused"),
+                Pending::Reader { service, .. } => format!("service {service}, which has not read all events of {at}"),
+            };
+            if !texts.contains(&text) && texts.len() < MAX_LISTED {
+                texts.push(text);
+            }
+        }
+    }
+    texts
+}
+
+fn timer_text(at: &ServicePartition<'_>, timer: &pb::Timer) -> String {
+    let id = timers::id_of(at, stable_id(timer));
+    let due = time::show(timer.due);
+    match &timer.effect {
+        Some(effect) => format!("attempt {} of effect {}, due at {due} ({id})", timer.tries + 1, effect.name),
+        None if timer.name.is_empty() => format!("a retry at {due} ({id})"),
+        None => format!("timer {} at {due} ({id})", timer.name),
+    }
+}
+
+fn unseen_text(found: &StoryStep) -> Option<String> {
+    let why = match found.unseen_cause? {
+        UnseenCause::Deleted => "is no longer kept",
+        UnseenCause::Hidden => "is in a service that you may not read",
+        UnseenCause::Unreadable => "cannot be read now",
+        UnseenCause::NotShown => "is not shown",
+    };
+    Some(format!("the step that has caused it {why}"))
+}
+
+/// Describes the input of the step with this index.
+fn cause_of(payloads: &Payloads<'_>, request: &Request, index: usize) -> String {
+    let step = &request.steps[index].step;
+    let at = partition_of(step);
+
+    // Each attempt of an effect has a timer of its own, but operators know the effect by the id of the first one.
+    let first_attempt = |id: u64| {
+        let earlier = request.steps[..index].iter().rev().filter(|earlier| partition_of(&earlier.step) == at);
+        earlier.flat_map(|earlier| &earlier.step.content.timers).find(|timer| timer.id == id).map_or(id, stable_id)
+    };
+    match &step.content.cause {
+        Some(Cause::Command(command)) => content_of(&payloads.decoder(step), command).name,
+        Some(Cause::Effect(id)) => cause_text(&at, &Cause::Effect(first_attempt(*id))),
+        Some(Cause::Cancel(cancel)) => {
+            cause_text(&at, &Cause::Cancel(pb::Cancel { timer: first_attempt(cancel.timer), ..cancel.clone() }))
+        }
+        Some(cause) => cause_text(&at, cause),
+        None => String::new(),
+    }
 }
 
 impl StepJson {
-    fn new(services: &Services, step: &Step, depth: usize, began: u64) -> Self {
-        let at = ServicePartition { service: &step.service, partition: step.partition };
-        let decoder = services.decoder(&step.service);
+    fn new(payloads: &mut Payloads<'_>, request: &Request, index: usize) -> Self {
+        let found = &request.steps[index];
+        let step = &found.step;
+        let is_continued = request.steps[index + 1..].iter().any(|later| later.depth == 0);
+        let input = step.client_command().map(|command| content_of(&payloads.decoder(step), command).data);
+
         StepJson {
-            depth,
+            request: None,
+            depth: found.depth,
             at: time::show(step.time),
-            after_seconds: (step.time as f64 - began as f64) / 1e6,
+            after_seconds: seconds_between(request.began(), step.time),
             service: step.service.to_string(),
             partition: step.partition,
             term: step.term,
             key: step.keys().next().map(|key| String::from_utf8_lossy(key).into_owned()),
-            cause: step.content.cause.as_ref().map(|cause| cause_text(&at, cause)).unwrap_or_default(),
+            cause: cause_of(payloads, request, index),
             from_source: matches!(step.content.cause, Some(Cause::Source(_))),
-            events: step.events.iter().take(MAX_EVENTS).map(|record| EventJson::new(&decoder, record)).collect(),
-            results: results(&at, step),
-            failed: step.letters().next().is_some() || step.content.timers.iter().any(|timer| timer.tries > 0),
+            unseen_cause: unseen_text(found),
+            input: input.unwrap_or_default(),
+            events: step.events.iter().take(MAX_LISTED).map(|record| EventJson::new(payloads, step, record)).collect(),
+            results: results(step, is_continued),
+            trouble: trouble(step).map(str::to_owned),
+            routine: found.is_routine,
             trace_id: step.trace().map(|trace| format!("{:032x}", trace.trace_id)),
         }
     }
 }
 
 impl EventJson {
-    fn new(decoder: &Decoder, record: &corduroy_log::Record) -> Self {
-        let content = decoder.event(&record.value);
-        // An event of another program's service has no name here, but its JSON may still name the variant.
-        let variant = || content.data.as_object().filter(|members| members.len() == 1)?.keys().next().cloned();
-        let name = Some(content.name.clone()).filter(|name| !name.is_empty()).or_else(variant);
-        EventJson { offset: record.offset, event: name.unwrap_or_default() }
+    fn new(payloads: &mut Payloads<'_>, step: &Step, record: &Record) -> Self {
+        let content = payloads.decoder(step).event(&record.value);
+        let event = name_of(&content).unwrap_or_default();
+        let data = if payloads.admit(&record.value) { content.data } else { Value::Null };
+        EventJson { offset: record.offset, event, data }
     }
 }
 
-/// Describes the results of a step other than its listed events.
-fn results(at: &ServicePartition<'_>, step: &Step) -> Vec<String> {
+fn trouble(step: &Step) -> Option<&'static str> {
+    let is_refusal = |answer: &pb::Answer| matches!(answer.outcome, Some(answer::Outcome::Refusal(_)));
+    if step.letters().next().is_some() {
+        Some("failed")
+    } else if step.content.answers.iter().any(is_refusal) {
+        Some("refused")
+    } else {
+        step.content.timers.iter().any(|timer| timer.tries > 0).then_some("retry")
+    }
+}
+
+/// Describes the results of a step other than its listed events. `is_continued`: its request has a later command.
+fn results(step: &Step, is_continued: bool) -> Vec<String> {
+    let at = &partition_of(step);
     let pb::Step { answers, timers, cancelled, parks, cause, .. } = &step.content;
-    let more = step.events.len().saturating_sub(MAX_EVENTS);
+    let more = step.events.len().saturating_sub(MAX_LISTED);
     let mut results = Vec::from_iter((more > 0).then(|| format!("{more} more events")));
 
-    for timer in timers.iter().take(MAX_EVENTS) {
-        let id = id_of(at, timer.id);
+    for timer in timers.iter().take(MAX_LISTED) {
+        let id = timers::id_of(at, stable_id(timer));
         let due = time::show(timer.due);
         results.push(match &timer.effect {
             Some(effect) if timer.tries > 0 => {
@@ -180,17 +299,32 @@ fn results(at: &ServicePartition<'_>, step: &Step) -> Vec<String> {
         });
     }
     if !matches!(cause, Some(Cause::Schedule(_))) {
-        results.extend(cancelled.iter().take(MAX_EVENTS).map(|id| format!("cancels timer {}", id_of(at, *id))));
+        let ids = cancelled.iter().take(MAX_LISTED);
+        results.extend(ids.map(|id| format!("cancels timer {}", timers::id_of(at, *id))));
     }
 
-    let letters = step.letters().take(MAX_EVENTS);
-    results.extend(letters.map(|letter| format!("dead letter {} ({})", id_of(at, letter.id), letter.reason)));
+    let letters = step.letters().take(MAX_LISTED);
+    results.extend(
+        letters.map(|letter| format!("dead letter {} ({})", dead_letters::id_of(at, letter.id), letter.reason)),
+    );
     results.extend(parks.as_ref().map(|_| "waits behind earlier inputs".to_owned()));
 
     let is_own = |answer: &pb::Answer| step.command().is_some_and(|command| command.id == answer.id);
-    results.extend(answers.iter().take(MAX_EVENTS).filter_map(|answer| match answer.outcome.as_ref()? {
-        Outcome::Refusal(refusal) => Some(format!("refuses: {}", refusal.name)),
-        Outcome::Reply(_) | Outcome::LargeReply(_) => (!is_own(answer)).then(|| "replies".to_owned()),
+    results.extend(answers.iter().take(MAX_LISTED).filter_map(|answer| match answer.outcome.as_ref()? {
+        answer::Outcome::Refusal(refusal) => Some(format!("refuses: {}", refusal.name)),
+        answer::Outcome::Reply(_) | answer::Outcome::LargeReply(_) => (!is_own(answer)).then(|| "replies".to_owned()),
     }));
+
+    if results.is_empty() && step.events.is_empty() {
+        let text = match step.client_command() {
+            None => "no change",
+            Some(_) if answers.is_empty() => "no change: the service answers later",
+            Some(_) if is_continued => {
+                "no change: the service only replied, and the request went on with its next command"
+            }
+            Some(_) => "no change: the service only replied",
+        };
+        results.push(text.to_owned());
+    }
     results
 }

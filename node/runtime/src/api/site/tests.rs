@@ -470,6 +470,15 @@ async fn repeated_request_never_gets_the_reply_to_another_command() {
     let story = ask(&node, "GET /_corduroy/why/sums%2F3", &[]).await.json();
     let keys = Vec::from_iter(story["steps"].as_array().expect("a story").iter().map(|step| &step["key"]));
     assert_eq!(keys, ["users", "users"], "the key finds the request of each user");
+    assert_eq!([&story["request"]["input"], &story["request"]["result"]], [1, 2]);
+
+    for page in ["why?key=users", "requests?service=sums&outcome=succeeded"] {
+        let html = ask(&node, &format!("GET /_corduroy/console/{page}"), &[]).await.text;
+        assert!(html.contains(r#"class="outcome succeeded""#), "{html}");
+    }
+    for query in ["outcome=good", "limit=0", "since=soon", "service=sum"] {
+        assert_eq!(ask(&node, &format!("GET /_corduroy/requests?{query}"), &[]).await.status, 400, "{query}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

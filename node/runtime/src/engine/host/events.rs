@@ -62,7 +62,9 @@ pub(crate) async fn read_batches(
     let stored =
         |(index, batch): (u64, Batch)| pb::StoredBatch { index, bytes: batch.bytes().clone(), crc: batch.crc() };
     let batches = found.into_iter().map(stored).collect();
-    let batches = Some(pb::StoredBatches { batches, first: indexes.start, end: indexes.end, start_offset });
+    let first_complete = partition.first_complete_index();
+    let batches =
+        Some(pb::StoredBatches { batches, first: indexes.start, end: indexes.end, start_offset, first_complete });
     Ok(pb::QueryAnswer { end, time: partition.log_time().0, batches, ..pb::QueryAnswer::default() })
 }
 

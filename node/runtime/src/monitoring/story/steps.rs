@@ -36,10 +36,68 @@ pub(super) enum Link {
     Parked(pb::StepRef),
 }
 
+/// The answer to a command.
+#[derive(Clone, Debug)]
+pub(crate) struct Answer {
+    /// Log time of the step that has given it.
+    pub(crate) time: u64,
+    pub(crate) outcome: pb::answer::Outcome,
+}
+
+/// What a step has begun, and what has not happened yet.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Pending {
+    /// A timer, a retry, or the next attempt of an effect.
+    Timer(Box<pb::Timer>),
+    Letter {
+        id: u64,
+        reason: String,
+    },
+    /// The input of the step waits behind earlier ones.
+    Parked,
+    /// A service has not read the events of the step.
+    Reader {
+        service: String,
+        is_paused: bool,
+    },
+}
+
+impl Pending {
+    /// Whether this is unfinished work. A timer for later is not, nor is a reader that runs.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        match self {
+            Pending::Timer(timer) => timer.name.is_empty(),
+            Pending::Letter { .. } | Pending::Parked => true,
+            Pending::Reader { is_paused, .. } => *is_paused,
+        }
+    }
+}
+
 impl Step {
     /// The command that this step has executed.
     pub(crate) fn command(&self) -> Option<&pb::CommandCause> {
         crate::engine::replica::command_of(&self.content)
+    }
+
+    /// The command of a client, if that is the input of this step.
+    pub(crate) fn client_command(&self) -> Option<&pb::CommandCause> {
+        if let Some(Cause::Command(command)) = &self.content.cause { Some(command) } else { None }
+    }
+
+    /// The answer that this step gives to a command.
+    pub(super) fn answer_to(&self, command: &pb::CommandCause) -> Option<Answer> {
+        let answer = self.content.answers.iter().find(|answer| answer.id == command.id)?;
+        Some(Answer { time: self.time, outcome: answer.outcome.clone()? })
+    }
+
+    /// Whether this step has results other than events and answers.
+    pub(super) fn has_side_effects(&self) -> bool {
+        self.produces().next().is_some() || !self.content.cancelled.is_empty()
+    }
+
+    /// Whether this step has left the state of its partition as it was.
+    pub(crate) fn changes_nothing(&self) -> bool {
+        self.events.is_empty() && !self.has_side_effects()
     }
 
     pub(crate) fn letters(&self) -> impl Iterator<Item = &pb::DeadLetter> {
@@ -91,7 +149,7 @@ impl Step {
         }
     }
 
-    fn produces(&self) -> impl Iterator<Item = Link> {
+    pub(super) fn produces(&self) -> impl Iterator<Item = Link> {
         let timers = self.content.timers.iter().map(|timer| Link::Timer(timer.id));
         let parked = self.content.parks.iter().filter_map(|input| input.parked_by.map(Link::Parked));
         timers.chain(self.letters().map(|letter| Link::Letter(letter.id))).chain(parked)
@@ -107,6 +165,25 @@ struct StepBatch {
     header: Header,
     sources: Vec<(PartitionId, Range<Offset>)>,
     steps: Vec<Step>,
+    /// Instead of `steps`, if a retention has deleted the batch, and it is still on disk. They are never shown.
+    deleted: Vec<Step>,
+    bytes: usize,
+}
+
+/// The steps of a partition that the events of a step have caused.
+#[derive(Default)]
+pub(super) struct Readers {
+    pub(super) steps: Vec<Step>,
+    /// There may have been others, which are deleted.
+    pub(super) are_deleted: bool,
+}
+
+/// The steps of consecutive batches, oldest first.
+pub(super) struct Window {
+    pub(super) steps: Vec<Step>,
+    pub(super) bytes: usize,
+    /// Log time of the first batch. `None`: there is none.
+    pub(super) began: Option<u64>,
 }
 
 /// What a binary search compares. None of it decreases from batch to batch.
@@ -116,6 +193,8 @@ struct Header {
     time: u64,
     /// `None`: the batch has no steps.
     next_ids: Option<NextIds>,
+    /// No retention has deleted its steps. `None`: it has none.
+    is_kept: Option<bool>,
 }
 
 /// The ids of the first new timer and the first new dead letter of a batch.
@@ -135,9 +214,13 @@ pub(super) struct Steps<'a> {
     services: &'a Services,
     pub(super) service: &'a str,
     pub(super) partition: u32,
-    indexes: Range<u64>,
+    pub(super) indexes: Range<u64>,
+    /// The events that are kept.
+    offsets: Range<Offset>,
+    /// Before this index, a compaction may have removed batches without events.
+    pub(super) first_complete: u64,
     /// The log time of the partition, and how far its service has read each source.
-    now: u64,
+    pub(super) now: u64,
     sources: Vec<pb::Position>,
     /// The first batch at or after an index. All searches begin with the same indexes.
     probes: HashMap<u64, Option<Header>>,
@@ -154,13 +237,15 @@ impl<'a> Steps<'a> {
 
         let none = What::Batches(pb::BatchesCall { from: u64::MAX, bytes: 0 });
         let answer = services.query(service, partition, none, consistency).await?.value;
-        let pb::StoredBatches { first, end, .. } = answer.batches.unwrap_or_default();
+        let pb::StoredBatches { first, end, start_offset, first_complete, .. } = answer.batches.unwrap_or_default();
 
         Ok(Steps {
             services,
             service,
             partition,
             indexes: first..end,
+            offsets: start_offset..answer.end,
+            first_complete,
             now: answer.time,
             sources,
             probes: HashMap::new(),
@@ -169,6 +254,112 @@ impl<'a> Steps<'a> {
 
     pub(super) fn name(&self) -> String {
         format!("{}/{}", self.service, self.partition)
+    }
+
+    /// Whether steps may be missing at the start of the log, after a retention or a compaction.
+    pub(super) fn has_deleted(&self) -> bool {
+        self.offsets.start > 0 || self.first_complete > 0
+    }
+
+    /// Whether no later step of this partition is missing.
+    pub(super) fn is_complete_after(&self, step: &Step) -> bool {
+        step.index >= self.first_complete
+    }
+
+    /// The log time before which steps may be deleted. It may be later than the last deleted step, but is never earlier.
+    pub(super) async fn kept_since(&mut self) -> Result<u64, LogError> {
+        let mut first = self.indexes.start;
+        if self.offsets.start > 0 {
+            // A batch without steps does not tell, and there may be millions in a row. So it counts as deleted up to the first event.
+            let first_event = self.time_of_first_event().await?.unwrap_or(u64::MAX);
+            first = self.search(&|header| Some(header.is_kept.unwrap_or(header.time >= first_event))).await?;
+        }
+
+        let last_deleted =
+            if first > self.indexes.start.max(self.first_complete) { self.probe(first - 1).await? } else { None };
+        match last_deleted {
+            Some(header) => Ok(header.time + 1),
+            None => Ok(self.probe(first.max(self.first_complete)).await?.map_or(self.now, |header| header.time)),
+        }
+    }
+
+    async fn time_of_first_event(&self) -> Result<Option<u64>, LogError> {
+        if self.offsets.is_empty() {
+            return Ok(None);
+        }
+        let call = What::Events(pb::EventsCall { offsets: vec![self.offsets.start] });
+        let answer = Box::pin(self.services.query(self.service, self.partition, call, Consistency::Stale)).await?;
+        Ok(answer.value.events.first().map(|event| event.time))
+    }
+
+    /// The steps in a range of indexes. `None`: they have more than `max_bytes`.
+    pub(super) async fn window(&self, indexes: Range<u64>, max_bytes: usize) -> Result<Option<Window>, LogError> {
+        let mut window = Window { steps: Vec::new(), bytes: 0, began: None };
+        let mut visit = |batch: StepBatch| {
+            if batch.header.index >= indexes.end {
+                return false;
+            }
+            window.began.get_or_insert(batch.header.time);
+            window.bytes += batch.bytes;
+            window.steps.extend(batch.steps);
+            window.bytes <= max_bytes
+        };
+        self.scan(indexes.start, FIRST_PAGE, &mut visit).await?;
+        Ok(Some(window).filter(|window| window.bytes <= max_bytes))
+    }
+
+    /// The last step that has answered the command of a step. It is in the same partition, whatever lies between the two.
+    pub(super) async fn answerer_of(&self, step: &Step) -> Result<Option<Step>, LogError> {
+        let Some(command) = step.client_command() else { return Ok(None) };
+        // A redrive or a discard replaces the answer of a command that has become a dead letter.
+        let is_final = |step: &Step| step.answer_to(command).is_some() && step.content.dead_letter.is_none();
+        let mut found = step.answer_to(command).map(|_| step.clone());
+        if is_final(step) {
+            return Ok(found);
+        }
+
+        let mut visit = |batch: StepBatch| {
+            for later in batch.steps.into_iter().filter(|later| (later.index, later.number) > (step.index, step.number))
+            {
+                // The idempotency key has expired, and another command uses it.
+                if later.client_command().is_some_and(|other| other.id == command.id) {
+                    return false;
+                }
+                if is_final(&later) {
+                    found = Some(later);
+                    return false;
+                }
+            }
+            true
+        };
+        self.scan(step.index, FIRST_PAGE, &mut visit).await?;
+        Ok(found)
+    }
+
+    /// The timer or the dead letter, if the partition still has it.
+    pub(super) async fn pending(&self, link: Link) -> Result<Option<Pending>, LogError> {
+        let what = match link {
+            Link::Timer(id) => What::Timer(id),
+            Link::Letter(id) => What::Letter(id),
+            Link::Parked(_) => return Ok(None),
+        };
+        let mut answer =
+            Box::pin(self.services.query(self.service, self.partition, what, Consistency::Stale)).await?.value;
+
+        let timer = answer.timers.pop().map(|timer| Pending::Timer(Box::new(timer)));
+        Ok(timer.or(answer.letters.pop().map(|letter| Pending::Letter { id: letter.id, reason: letter.reason })))
+    }
+
+    /// Whether this partition reads the events of a step, and has not come to all of them.
+    pub(super) fn is_behind(&self, step: &Step) -> bool {
+        let cursor =
+            self.sources.iter().find(|read| (&*read.topic, read.partition) == (&*step.service, step.partition));
+        // A source that was never read has no cursor, and one that was removed keeps it. So the code tells more, if this node has it.
+        let is_reader = match self.services.registry.host(self.service) {
+            Some(host) => host.service.info().topics.iter().any(|topic| **topic == *step.service),
+            None => cursor.is_some(),
+        };
+        is_reader && cursor.map_or(0, |read| read.offset) < step.offsets().end
     }
 
     /// Passes the steps from a log time on to `take`.
@@ -232,22 +423,25 @@ impl<'a> Steps<'a> {
     }
 
     /// The steps of this partition that the events of a step of any partition have caused.
-    pub(super) async fn readers_of(&mut self, step: &Step) -> Result<Vec<Step>, LogError> {
+    pub(super) async fn readers_of(&mut self, step: &Step) -> Result<Readers, LogError> {
         let offsets = step.offsets();
         let is_source = |topic: &str, partition| (topic, partition) == (&*step.service, step.partition);
         let read =
             self.sources.iter().find(|read| is_source(&read.topic, read.partition)).map_or(0, |read| read.offset);
         let topic = self.services.log()?.topic(&step.service).filter(|_| !offsets.is_empty() && read > offsets.start);
-        let Some(source) = topic.map(|topic| PartitionId::new(topic.id, step.partition)) else { return Ok(Vec::new()) };
+        let Some(source) = topic.map(|topic| PartitionId::new(topic.id, step.partition)) else {
+            return Ok(Readers::default());
+        };
 
         let mut skew = FIRST_SKEW;
         loop {
             let from = self.first_at(step.time.saturating_sub(skew)).await?;
-            let mut found = Vec::new();
+            let mut found = Readers::default();
             let mut first_read = None;
             let mut visit = |batch: StepBatch| {
                 let is_effect = |later: &Step| matches!(&later.content.cause, Some(Cause::Source(event)) if !event.is_state && is_source(&event.topic, event.partition) && offsets.contains(&event.offset));
-                found.extend(batch.steps.into_iter().filter(is_effect));
+                found.are_deleted |= batch.deleted.iter().any(is_effect);
+                found.steps.extend(batch.steps.into_iter().filter(is_effect));
 
                 let Some((_, range)) = batch.sources.into_iter().find(|(id, _)| *id == source) else { return true };
                 first_read.get_or_insert(range.start);
@@ -256,8 +450,10 @@ impl<'a> Steps<'a> {
             self.scan(from, FIRST_PAGE, &mut visit).await?;
 
             // Otherwise the events were read before the start of the scan, so it is repeated from an earlier time.
-            if first_read.is_some_and(|first| first <= offsets.start) || from <= self.indexes.start || skew > step.time
-            {
+            let is_complete = first_read.is_some_and(|first| first <= offsets.start);
+            if is_complete || from <= self.indexes.start || skew > step.time {
+                let has_holes = self.first_complete > from.max(self.indexes.start);
+                found.are_deleted |= has_holes || (!is_complete && self.first_complete > 0);
                 return Ok(found);
             }
             skew = skew.saturating_mul(16);
@@ -319,11 +515,19 @@ impl<'a> Steps<'a> {
         while from < self.indexes.end {
             let call = What::Batches(pb::BatchesCall { from, bytes });
             let answer = Box::pin(self.services.query(self.service, self.partition, call, Consistency::Stale)).await?;
-            let pb::StoredBatches { batches, start_offset, .. } = answer.value.batches.unwrap_or_default();
+            let pb::StoredBatches { batches, first, end, start_offset, .. } = answer.value.batches.unwrap_or_default();
+
+            // The replica that has answered may have less than the one that was opened. A silent hole would give a wrong story.
+            if first > from.max(self.indexes.start) {
+                return Err(LogError::Trimmed { partition: self.name(), start: start_offset });
+            }
+            if batches.is_empty() && end < self.indexes.end {
+                return Err(LogError::Unavailable("the replica that has answered is behind".into()));
+            }
 
             from = batches.last().map_or(u64::MAX, |last| last.index + 1);
             for stored in batches.into_iter().take_while(|stored| stored.index < self.indexes.end) {
-                if !visit(decode(&service, self.partition, stored, start_offset)?) {
+                if !visit(decode(&service, self.partition, stored, self.offsets.start)?) {
                     return Ok(());
                 }
             }
@@ -338,6 +542,7 @@ impl<'a> Steps<'a> {
 
 /// Decodes a batch. One whose events are before `start` has no steps: a retention has deleted it.
 fn decode(service: &Arc<str>, partition: u32, stored: pb::StoredBatch, start: Offset) -> Result<StepBatch, LogError> {
+    let bytes = stored.bytes.len();
     let batch = Batch::verify(stored.bytes, stored.crc).map_err(decode_error)?;
     let effects = pb::Effects::decode(batch.effects()).map_err(decode_error)?;
     let pb::Effects { steps, end, mut next_timer, mut next_letter, .. } = effects;
@@ -345,9 +550,9 @@ fn decode(service: &Arc<str>, partition: u32, stored: pb::StoredBatch, start: Of
     let index = stored.index;
     let time = batch.time().0;
     let next_ids = (!steps.is_empty()).then_some(NextIds { timer: next_timer, letter: next_letter });
-    let header = Header { index, time, next_ids };
-
     let base = end.saturating_sub(batch.records().into());
+    let header = Header { index, time, next_ids, is_kept: next_ids.map(|_| base >= start) };
+
     let mut events = batch.decode(base).map_err(decode_error)?.into_iter();
     let term = batch.term().unwrap_or_default();
     let next = |id: &mut u64| std::mem::replace(id, *id + 1);
@@ -358,7 +563,8 @@ fn decode(service: &Arc<str>, partition: u32, stored: pb::StoredBatch, start: Of
         let events = events.by_ref().take(content.events as usize).collect();
         Step { service: service.clone(), partition, index, number, time, term, content, events }
     };
-    let steps = (0..).zip(steps).filter(|_| base >= start).map(step).collect();
+    let all = (0..).zip(steps).map(step).collect();
+    let (steps, deleted) = if base >= start { (all, Vec::new()) } else { (Vec::new(), all) };
 
-    Ok(StepBatch { header, sources: batch.sources().collect(), steps })
+    Ok(StepBatch { header, sources: batch.sources().collect(), steps, deleted, bytes })
 }

@@ -1,11 +1,19 @@
 //! Stories in a simulated cluster, among the steps of other requests.
-use super::{Question, Step, find};
+use super::{
+    Filter, Gap, Outcome, Pending, Question, Step, UnseenCause, find, list,
+    recent::{Listed, Listing},
+    search::Story,
+};
 use crate::{
-    engine::calls::{CommandOptions, id_of_key},
-    service::{Aggregate, Consistency, Decide, Effect, Job, Refusal, Sources, Start, contract, partition_of},
+    engine::calls::{CommandOptions, Services, hash_of_key, id_of_key},
+    service::{
+        Aggregate, CommandId, Consistency, Decide, Effect, Job, Refusal, Sources, Start, contract, encoded,
+        partition_of,
+    },
     testing::{ServiceSim, SimServices},
 };
-use corduroy_proto::runtime::step::Cause;
+use corduroy_log::{Log, Retention};
+use corduroy_proto::runtime::{command_cause::Content, step::Cause};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -87,18 +95,28 @@ async fn start(sim: &ServiceSim) -> SimServices {
     sim.cluster(3, |node| node.service(Desk).service(Archive).effect(async |_: Job<LookUp>| Ok(Command::Found))).await
 }
 
-/// The steps of a key, with their depths.
-async fn story(cluster: &SimServices, key: &str) -> Vec<(usize, Step)> {
+fn names(services: &[&str]) -> Vec<String> {
+    services.iter().map(|name| (*name).to_owned()).collect()
+}
+
+/// The story of a key at node 2, for a caller who may read `services`.
+async fn ask(cluster: &SimServices, key: &str, services: &[&str], hidden: &[&str]) -> Story {
     let question = Question {
         key: key.into(),
         service: None,
         since: 0,
-        services: vec!["archive".into(), "desk".into()],
+        services: names(services),
+        hidden: names(hidden),
         consistency: Consistency::Linearizable,
     };
-    let story = cluster.on(2, async move |services| Box::pin(find(&services, &question)).await).await.expect("it runs");
-    assert!(story.gaps.is_empty() && !story.is_cut, "{:?}", story.gaps);
-    story.steps
+    cluster.on(2, async move |services| Box::pin(find(&services, &question)).await).await.expect("it runs")
+}
+
+/// The steps of a key, with their depths.
+async fn story(cluster: &SimServices, key: &str) -> Vec<(usize, Step)> {
+    let story = ask(cluster, key, &["archive", "desk"], &[]).await;
+    assert_eq!(story.gaps, []);
+    story.requests.into_iter().flat_map(|request| request.steps).map(|found| (found.depth, found.step)).collect()
 }
 
 /// Depth, kind of cause and key of each step.
@@ -165,6 +183,12 @@ fn story_goes_on_after_a_dead_letter_and_after_waiting_behind_one() {
         let steps = story(&cluster, "first").await;
         assert_eq!(outline(&steps), request("locked"));
         let letter = steps[3].1.letters().next().expect("it was refused").id;
+        for (asked, pending) in
+            [("first", Pending::Letter { id: letter, reason: "refused".into() }), ("second", Pending::Parked)]
+        {
+            let story = ask(&cluster, asked, &["archive", "desk"], &[]).await;
+            assert_eq!(story.requests[0].steps[3].pending, [pending], "{asked}");
+        }
 
         cluster.command::<Archive>("file-locked", &"open".into()).await.expect("accepted");
         let options = CommandOptions::new(cluster.id());
@@ -176,5 +200,314 @@ fn story_goes_on_after_a_dead_letter_and_after_waiting_behind_one() {
         for (asked, last) in [("first", "4 redrive file-locked"), ("second", "4 parked file-locked")] {
             assert_eq!(outline(&story(&cluster, asked).await), [request("locked"), vec![last.into()]].concat());
         }
+    });
+}
+
+/// Books a trip once `Seats` has answered. The key `full` gets no seat, and the key `broken` is a fault.
+struct Trips;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum TripCommand {
+    Book(String),
+    Look,
+    Seated,
+}
+
+contract!(Trips { name: "trips", command: TripCommand, event: Option<CommandId>, state: Option<CommandId> });
+
+impl Aggregate for Trips {
+    fn decide(&self, waiting: &Option<CommandId>, command: TripCommand, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        match (command, *waiting) {
+            (TripCommand::Book(_), _) if cx.key() == "broken" => cx.fault("it is broken"),
+            (TripCommand::Book(_), _) => {
+                let client = cx.defer();
+                cx.emit(client);
+            }
+            (TripCommand::Seated, Some(client)) => {
+                cx.emit(None);
+                match cx.key() {
+                    "full" => cx.refuse_to(client, Refusal::new("full", "no seat is free")),
+                    _ => cx.reply_to(client, |_| None),
+                }
+            }
+            (TripCommand::Look | TripCommand::Seated, _) => {}
+        }
+        Ok(())
+    }
+
+    fn evolve(waiting: &mut Option<CommandId>, client: &Option<CommandId>) {
+        *waiting = *client;
+    }
+
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.events::<Seats>(Start::Earliest, |event, to| to.send(event.key, TripCommand::Seated));
+    }
+}
+
+/// Answers each trip that has begun.
+struct Seats;
+
+contract!(Seats { name: "seats", command: u32, event: u32, state: u32 });
+
+impl Aggregate for Seats {
+    fn decide(&self, _: &u32, seats: u32, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        cx.emit(seats);
+        Ok(())
+    }
+
+    fn evolve(sum: &mut u32, seats: &u32) {
+        *sum += seats;
+    }
+
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.events::<Trips>(Start::Earliest, |event, to| {
+            if event.data.is_some() {
+                to.send(event.key, 1);
+            }
+        });
+    }
+}
+
+/// Counts the events of trips, and those of the key `crowd` many times.
+struct Totals;
+
+contract!(Totals { name: "totals", command: u32, event: u32, state: u32 });
+
+impl Aggregate for Totals {
+    const PRIVATE_COMMANDS: bool = true;
+
+    fn decide(&self, _: &u32, events: u32, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        cx.emit(events);
+        Ok(())
+    }
+
+    fn evolve(sum: &mut u32, events: &u32) {
+        *sum += events;
+    }
+
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.events::<Trips>(Start::Earliest, |event, to| {
+            let copies = if event.key == "crowd" { 2000 } else { 1 };
+            (0..copies).for_each(|_| to.send("all", 1));
+        });
+    }
+}
+
+const TRAVEL: [&str; 3] = ["seats", "totals", "trips"];
+
+async fn start_travel(sim: &ServiceSim) -> SimServices {
+    sim.cluster(3, |node| node.service(Trips).service(Seats).service(Totals)).await
+}
+
+/// Sends a command with the idempotency key `request-KEY`, and waits a few seconds for any answer.
+async fn send(cluster: &SimServices, key: &'static str, command: TripCommand) {
+    let request = format!("request-{key}");
+    let id = id_of_key("", "trips", &format!("{request} {command:?}"));
+    let options = CommandOptions { request: hash_of_key(&request), timeout: 10 * SECOND, ..CommandOptions::new(id) };
+    let send = async move |services: Services| services.command::<Trips>(key, &command, &options).await.is_ok();
+    cluster.on(1, send).await.expect("it runs");
+}
+
+async fn book(cluster: &SimServices, key: &'static str) {
+    send(cluster, key, TripCommand::Book("Rome".into())).await;
+}
+
+async fn pause_seats(cluster: &SimServices) {
+    let pause = async |log: Log| log.set_paused("seats", true).await;
+    cluster.logs().on(1, pause).await.expect("it runs").expect("the map has a majority");
+    cluster.logs().sim().sleep(2 * SECOND).await;
+}
+
+/// Lets a retention delete all events of a service.
+async fn delete_events(cluster: &SimServices, service: &'static str) {
+    let retain = async move |log: Log| log.set_retention(service, Retention { age: Some(SECOND), bytes: None }).await;
+    cluster.logs().on(1, retain).await.expect("it runs").expect("the map has a majority");
+    cluster.logs().sim().sleep(120 * SECOND).await;
+}
+
+/// The depth and the service of each step of the only request that is not routine, and why its cause is not seen.
+fn main_steps(story: &Story) -> Vec<(usize, &str, Option<UnseenCause>)> {
+    assert_eq!(story.requests.len(), 1);
+    let steps = story.requests[0].steps.iter().filter(|found| !found.is_routine);
+    steps.map(|found| (found.depth, &*found.step.service, found.unseen_cause)).collect()
+}
+
+#[test]
+fn outcome_is_the_answer_and_steps_of_a_follower_are_routine() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = start_travel(sim).await;
+        send(&cluster, "full", TripCommand::Look).await;
+        for key in ["free", "full", "broken"] {
+            book(&cluster, key).await;
+        }
+        cluster.rest().await;
+
+        for (key, outcome) in [("free", Outcome::Succeeded), ("full", Outcome::Refused), ("broken", Outcome::Failed)] {
+            let story = ask(&cluster, &format!("request-{key}"), &TRAVEL, &[]).await;
+            assert_eq!(Vec::from_iter(story.requests.iter().map(|request| request.outcome)), [outcome], "{key}");
+            assert_eq!(story.gaps, []);
+        }
+
+        let story = ask(&cluster, "request-free", &TRAVEL, &[]).await;
+        assert_eq!(main_steps(&story), [(0, "trips", None), (1, "seats", None), (2, "trips", None)]);
+        assert_eq!(story.requests[0].steps.len(), 5);
+        assert!(story.requests[0].ended() > Some(story.requests[0].began()));
+    });
+}
+
+#[test]
+fn story_names_deleted_steps_and_goes_on_behind_them() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = start_travel(sim).await;
+        book(&cluster, "free").await;
+        cluster.rest().await;
+        delete_events(&cluster, "seats").await;
+
+        for key in ["request-free", "free"] {
+            let story = ask(&cluster, key, &TRAVEL, &[]).await;
+            assert!(matches!(&story.gaps[..], [Gap::Deleted { partition, .. }] if partition == "seats/0"), "{key}");
+            assert_eq!(main_steps(&story), [(0, "trips", None), (1, "trips", Some(UnseenCause::Deleted))], "{key}");
+            assert_eq!(story.requests[0].outcome, Outcome::Succeeded);
+        }
+    });
+}
+
+#[test]
+fn request_whose_command_is_deleted_has_an_unknown_outcome() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = start_travel(sim).await;
+        book(&cluster, "free").await;
+        cluster.rest().await;
+        delete_events(&cluster, "trips").await;
+
+        let is_deleted = |gaps: &[Gap]| matches!(gaps, [Gap::Deleted { partition, .. }] if partition == "trips/0");
+        let story = ask(&cluster, "free", &TRAVEL, &[]).await;
+        assert_eq!(main_steps(&story), [(0, "seats", Some(UnseenCause::Deleted))]);
+        assert_eq!(story.requests[0].outcome, Outcome::Unknown);
+        assert!(is_deleted(&story.gaps), "{:?}", story.gaps);
+
+        let story = ask(&cluster, "request-free", &TRAVEL, &[]).await;
+        assert!(story.requests.is_empty() && is_deleted(&story.gaps), "{:?}", story.gaps);
+        assert!(is_deleted(&recent(&cluster, filter()).await.gaps));
+    });
+}
+
+#[test]
+fn story_goes_on_behind_a_service_that_the_caller_may_not_read() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = start_travel(sim).await;
+        book(&cluster, "full").await;
+        cluster.rest().await;
+
+        let story = ask(&cluster, "request-full", &["trips"], &["seats", "totals"]).await;
+        assert_eq!(story.gaps, [Gap::Hidden { services: 2 }]);
+        assert_eq!(main_steps(&story), [(0, "trips", None), (1, "trips", Some(UnseenCause::Hidden))]);
+        assert_eq!(story.requests[0].outcome, Outcome::Refused);
+    });
+}
+
+#[test]
+fn story_that_is_cut_still_has_its_answer() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = start_travel(sim).await;
+        book(&cluster, "crowd").await;
+        cluster.rest().await;
+
+        let story = ask(&cluster, "request-crowd", &TRAVEL, &[]).await;
+        assert!(matches!(story.gaps[..], [Gap::Cut { .. }]), "{:?}", story.gaps);
+        assert!(main_steps(&story).contains(&(1, "trips", Some(UnseenCause::NotShown))));
+        assert_eq!(story.requests[0].outcome, Outcome::Succeeded);
+    });
+}
+
+#[test]
+fn partitions_without_a_majority_are_gaps() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = start_travel(sim).await;
+        book(&cluster, "free").await;
+        cluster.kill(1);
+        cluster.kill(3);
+        sim.sleep(10 * SECOND).await;
+
+        for gaps in [ask(&cluster, "free", &TRAVEL, &[]).await.gaps, recent(&cluster, filter()).await.gaps] {
+            assert_eq!(gaps.iter().filter(|gap| matches!(gap, Gap::Unreadable { .. })).count(), 3, "{gaps:?}");
+        }
+    });
+}
+
+#[test]
+fn request_without_an_answer_says_which_service_it_waits_for() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = start_travel(sim).await;
+        pause_seats(&cluster).await;
+        book(&cluster, "free").await;
+
+        let story = ask(&cluster, "request-free", &TRAVEL, &[]).await;
+        assert_eq!(story.requests[0].outcome, Outcome::Waiting);
+        assert_eq!(story.requests[0].main().pending, [Pending::Reader { service: "seats".into(), is_paused: true }]);
+    });
+}
+
+#[test]
+fn log_has_only_the_name_of_a_large_or_private_command() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = start_travel(sim).await;
+        book(&cluster, "small").await;
+        send(&cluster, "large", TripCommand::Book("x".repeat(600))).await;
+        cluster.command::<Totals>("secret", &7).await.expect("accepted");
+
+        let listing = recent(&cluster, filter()).await;
+        let commands = listing.commands.iter().filter_map(|listed| listed.step.client_command()?.content.clone());
+        let small = Content::Input(encoded(&TripCommand::Book("Rome".into())).into());
+        assert_eq!(Vec::from_iter(commands), [Content::Private("u32".into()), Content::Large("Book".into()), small]);
+    });
+}
+
+fn filter() -> Filter {
+    let consistency = Consistency::Linearizable;
+    Filter { services: names(&TRAVEL), outcomes: Vec::new(), since: 0, limit: 100, max_bytes: 1 << 20, consistency }
+}
+
+async fn recent(cluster: &SimServices, filter: Filter) -> Listing {
+    cluster.on(2, async move |services| Box::pin(list(&services, &filter)).await).await.expect("it runs")
+}
+
+/// The key and the outcome of each command.
+fn rows(listing: &Listing) -> Vec<String> {
+    let row = |listed: &Listed| {
+        let command = listed.step.client_command().expect("only commands are listed");
+        format!("{} {}", command.key, listed.progress.outcome().name())
+    };
+    listing.commands.iter().map(row).collect()
+}
+
+#[test]
+fn list_filters_requests_and_says_how_far_it_has_looked() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = start_travel(sim).await;
+        book(&cluster, "free").await;
+        send(&cluster, "full", TripCommand::Look).await;
+        book(&cluster, "full").await;
+        book(&cluster, "broken").await;
+        pause_seats(&cluster).await;
+        book(&cluster, "late").await;
+
+        let all = recent(&cluster, filter()).await;
+        assert_eq!(rows(&all), ["late waiting", "broken failed", "full refused", "free succeeded"]);
+        assert_eq!((all.complete_since, &all.gaps[..]), (0, &[][..]));
+
+        let bad = recent(&cluster, Filter { outcomes: vec![Outcome::Refused, Outcome::Failed], ..filter() }).await;
+        assert_eq!(rows(&bad), ["broken failed", "full refused"]);
+
+        let second = all.commands[1].step.time;
+        for filter in [Filter { limit: 2, ..filter() }, Filter { since: second, ..filter() }] {
+            let latest = recent(&cluster, filter).await;
+            assert_eq!(rows(&latest), ["late waiting", "broken failed"]);
+            assert_eq!(latest.complete_since, second);
+        }
+
+        let short = recent(&cluster, Filter { services: names(&["trips"]), max_bytes: 1, ..filter() }).await;
+        assert!(matches!(short.gaps[..], [Gap::Unsearched { before, .. }] if before == short.complete_since));
+        assert!(short.commands.len() < 4 && short.complete_since > all.commands[3].step.time);
     });
 }

@@ -1,0 +1,143 @@
+//! Lists the latest commands of clients with their outcomes. There is no index: each partition is read backward from its end, up to a
+//! limit of bytes. An answer is never before its command, so it has been seen when the command is reached.
+use super::{
+    Gap, open_all,
+    request::{Outcome, Progress, is_same_request},
+    steps::{Answer, Step, Steps},
+};
+use crate::engine::calls::Services;
+use bytes::Bytes;
+use corduroy_log::{Consistency, LogError};
+use std::{cmp::Reverse, collections::HashMap};
+
+/// Entries of the first window of a partition. It is read whatever its size, so that each partition shows something.
+const FIRST_WINDOW: u64 = 4;
+/// Windows double up to this many entries.
+const MAX_WINDOW: u64 = 1024;
+
+/// Which commands to list.
+pub(crate) struct Filter {
+    pub(crate) services: Vec<String>,
+    /// Empty: all.
+    pub(crate) outcomes: Vec<Outcome>,
+    /// Log time, in microseconds.
+    pub(crate) since: u64,
+    pub(crate) limit: usize,
+    /// Bytes of log to search. Each partition has an equal share.
+    pub(crate) max_bytes: usize,
+    pub(crate) consistency: Consistency,
+}
+
+/// The command of a client.
+pub(crate) struct Listed {
+    pub(crate) step: Step,
+    pub(crate) progress: Progress,
+}
+
+/// The latest commands.
+pub(crate) struct Listing {
+    /// Newest first.
+    pub(crate) commands: Vec<Listed>,
+    /// The log time after which no command of a readable partition is missing. 0: none is.
+    pub(crate) complete_since: u64,
+    pub(crate) gaps: Vec<Gap>,
+}
+
+/// Lists the latest commands that match a filter.
+pub(crate) async fn list(services: &Services, filter: &Filter) -> Listing {
+    let mut gaps = Vec::new();
+    let partitions = open_all(services, &filter.services, filter.consistency, &mut gaps).await;
+    let share = filter.max_bytes / partitions.len().max(1);
+
+    let mut commands = Vec::new();
+    for mut steps in partitions {
+        let mut collector = Collector { filter, answers: HashMap::new(), later: HashMap::new(), found: Vec::new() };
+        let end = collector.read(&mut steps, share).await;
+        gaps.extend(end.unwrap_or_else(|error| Some(Gap::unreadable(steps.name(), &error))));
+
+        commands.append(&mut collector.found);
+        commands.sort_by_key(|listed| Reverse(listed.step.time));
+        commands.truncate(filter.limit);
+    }
+
+    // What is older than a full list would not be in it anyway.
+    let oldest = commands.last().filter(|_| commands.len() == filter.limit);
+    let wanted_since = oldest.map_or(filter.since, |listed| listed.step.time);
+    gaps.retain(|gap| end_of(gap).is_none_or(|before| before > wanted_since));
+    let complete_since = gaps.iter().filter_map(end_of).fold(wanted_since, u64::max);
+    Listing { commands, complete_since, gaps }
+}
+
+/// The log time before which a gap lies, if it is at the start of a log.
+fn end_of(gap: &Gap) -> Option<u64> {
+    match gap {
+        Gap::Deleted { before, .. } | Gap::Unsearched { before, .. } => Some(*before),
+        _ => None,
+    }
+}
+
+/// Collects the commands of one partition from its steps, newest first.
+struct Collector<'a> {
+    filter: &'a Filter,
+    /// The last answers to commands that are not reached yet, by their ids.
+    answers: HashMap<Bytes, Answer>,
+    /// The command that was seen last of each request, by the hash of its idempotency key.
+    later: HashMap<u64, Step>,
+    found: Vec<Listed>,
+}
+
+impl Collector<'_> {
+    /// Reads until the filter is satisfied. Returns the gap at which it has stopped before that.
+    async fn read(&mut self, steps: &mut Steps<'_>, mut bytes_left: usize) -> Result<Option<Gap>, LogError> {
+        let mut end = steps.indexes.end;
+        let mut entries = FIRST_WINDOW;
+        let mut reached = steps.now;
+        while end > steps.indexes.start {
+            let start = end.saturating_sub(entries).max(steps.indexes.start);
+            let max_bytes = if entries == FIRST_WINDOW { usize::MAX } else { bytes_left };
+            let Some(window) = steps.window(start..end, max_bytes).await? else {
+                return Ok(Some(Gap::Unsearched { partition: steps.name(), before: reached }));
+            };
+
+            window.steps.into_iter().rev().for_each(|step| self.take(steps, step));
+            reached = window.began.unwrap_or(reached);
+            if self.found.len() == self.filter.limit || reached < self.filter.since {
+                break;
+            }
+
+            bytes_left = bytes_left.saturating_sub(window.bytes);
+            end = start;
+            entries = (entries * 2).min(MAX_WINDOW);
+        }
+
+        // `list` drops this gap if it lies before the commands that were asked for.
+        if !steps.has_deleted() {
+            return Ok(None);
+        }
+        Ok(Some(Gap::Deleted { partition: steps.name(), before: steps.kept_since().await? }))
+    }
+
+    fn take(&mut self, partition: &Steps<'_>, step: Step) {
+        for answer in &step.content.answers {
+            let Some(outcome) = answer.outcome.clone() else { continue };
+            self.answers.entry(answer.id.clone()).or_insert(Answer { time: step.time, outcome });
+        }
+
+        let Some(command) = step.client_command() else { return };
+        let answer = self.answers.remove(&command.id);
+        let progress = answer.map_or_else(|| Progress::without_answer(partition, &step), Progress::Answered);
+        let outcome = progress.outcome();
+
+        // A command that has only prepared the next one of its request would look like a request that has succeeded.
+        let next = self.later.insert(command.request, step.clone());
+        let is_continued = next.is_some_and(|next| is_same_request(&step, &next));
+        if is_continued && outcome == Outcome::Succeeded && step.changes_nothing() {
+            return;
+        }
+
+        let is_wanted = self.filter.outcomes.is_empty() || self.filter.outcomes.contains(&outcome);
+        if is_wanted && step.time >= self.filter.since && self.found.len() < self.filter.limit {
+            self.found.push(Listed { step, progress });
+        }
+    }
+}
