@@ -25,6 +25,15 @@ pub fn in_hints(message: &str) -> String {
     message.replace(&format!("`{DEFAULT} "), &format!("`{} ", name()))
 }
 
+/// Quotes a text if a shell would not take it as one word, for commands that people copy.
+pub fn shell_word(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.,:/@".contains(&byte);
+    match !text.is_empty() && text.bytes().all(is_plain) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
 /// A hash of the executable. 0: it cannot be read.
 pub(crate) fn build_id() -> u64 {
     static ID: LazyLock<u64> = LazyLock::new(|| {
@@ -48,4 +57,15 @@ fn hash_executable() -> io::Result<u64> {
         file.read_to_end(&mut bytes)?;
     }
     Ok(xxh3_64(&bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_with_special_characters_is_quoted_for_a_shell() {
+        let words = ["cursor:me@test", "a b", "a;$(b)", "it's", ""].map(shell_word);
+        assert_eq!(words, ["cursor:me@test", "'a b'", "'a;$(b)'", r"'it'\''s'", "''"]);
+    }
 }

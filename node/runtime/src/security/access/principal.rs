@@ -193,7 +193,7 @@ impl Principal {
                 "{name} may not {right}: name the cursor or group {name} or {name}/PURPOSE, or ask an administrator for \
                  `{} access allow {name} {}`",
                 program::name(),
-                right.rule()
+                program::shell_word(&right.rule())
             )
         } else {
             format!(

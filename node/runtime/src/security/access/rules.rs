@@ -1,6 +1,6 @@
 //! Rights, rules and roles. A right is what a request needs. A rule, such as `read:orders`, gives rights to a principal (a named
 //! client). A role is a short name for several rules. This module does no I/O.
-use corduroy_log::{LogError, TOPIC_NAME_BYTES, check_topic_name};
+use corduroy_log::{LogError, TOPIC_NAME_BYTES, check_cursor_name, check_topic_name};
 use std::{collections::BTreeSet, fmt};
 
 /// Bytes of an invalid rule that an error quotes. Texts in requests can have megabytes.
@@ -37,17 +37,23 @@ pub fn consumer_of(cursor: &str) -> &str {
     cursor.split('/').next().unwrap_or_default()
 }
 
+/// Whether a rule can have this as the name of a consumer, or as its beginning.
+fn is_consumer(name: &str) -> bool {
+    check_cursor_name(name).is_ok() && !name.contains(['/', '*'])
+}
+
 impl<'a> Right<'a> {
     /// The right that a rule gives. Its name may end with `*`. `None`: there is no such rule.
     fn of_rule(rule: &'a str) -> Option<Self> {
-        let is_valid = |names: &str| names == "*" || check_topic_name(names.strip_suffix('*').unwrap_or(names)).is_ok();
+        let beginning = |names: &'a str| names.strip_suffix('*').unwrap_or(names);
+        let is_valid = |names: &'a str| names == "*" || check_topic_name(beginning(names)).is_ok();
         match (rule, rule.split_once(':')) {
             ("metrics", _) => Some(Right::Metrics),
             ("operate", _) => Some(Right::Operate),
             ("admin", _) => Some(Right::Admin),
             (_, Some(("read", names))) if is_valid(names) => Some(Right::Read(names)),
             (_, Some(("write", names))) if is_valid(names) => Some(Right::Write(names)),
-            (_, Some(("cursor", names))) if is_valid(names) => Some(Right::Cursor(names)),
+            (_, Some(("cursor", names))) if names == "*" || is_consumer(beginning(names)) => Some(Right::Cursor(names)),
             _ => None,
         }
     }
@@ -65,8 +71,12 @@ impl<'a> Right<'a> {
             Right::Read(name) | Right::Write(name) if name.starts_with('_') => "admin".into(),
             Right::Read(name) => format!("read:{name}"),
             Right::Write(name) => format!("write:{name}"),
-            Right::Cursor(name) if check_topic_name(name).is_err() => "cursor:*".into(),
-            Right::Cursor(name) => format!("cursor:{name}"),
+            Right::Cursor(name) if is_consumer(name) => format!("cursor:{name}"),
+            // In a rule, a star stands for any text. So no rule names exactly a consumer that has one.
+            Right::Cursor(name) => match name.split_once('*') {
+                Some((beginning, _)) if is_consumer(beginning) => format!("cursor:{beginning}*"),
+                _ => "cursor:*".into(),
+            },
             Right::Admin => "admin".into(),
         }
     }
@@ -114,7 +124,7 @@ impl Rules {
     /// [`LogError::Invalid`], which names the invalid rule and the valid ones, or asks for a rule if there is none.
     pub(crate) fn parse(texts: &[String]) -> Result<Self, LogError> {
         const VALID: &str = "read:NAME or write:NAME (a topic or a service, such as orders, order* or *), \
-                             cursor:NAME, metrics, operate, admin, or a role (admin, operator, writer, reader, metrics)";
+                             cursor:NAME (a cursor or a group, up to its first /), metrics, operate, admin, or a role (admin, operator, writer, reader, metrics)";
         if texts.is_empty() {
             return Err(LogError::Invalid(format!("no rule is given: expected {VALID}")));
         }
@@ -225,6 +235,19 @@ mod tests {
     }
 
     #[test]
+    fn rule_can_name_every_consumer_without_allowing_all() {
+        for name in ["worker:consumer", "me@test", "my group", "_private", "bücher", "a*b"] {
+            let exact = rules(&[&Right::Cursor(name).rule()]);
+            assert!(exact.allow(Right::Cursor(name)), "{name}");
+            assert!(!exact.allow(Right::Cursor("other")) && !exact.allow(Right::Cursor("*")), "{name}");
+            assert_eq!(Rules::stored(&exact.texts()), exact);
+        }
+        assert!(rules(&["cursor:worker*"]).allow(Right::Cursor("worker:consumer")));
+        assert!(!rules(&["cursor:worker"]).allow(Right::Cursor("worker:consumer")));
+        assert!(!rules(&["cursor:a"]).allow(Right::Cursor("a*")));
+    }
+
+    #[test]
     fn invalid_rule_is_refused_with_the_valid_ones() {
         let invalid = [
             "",
@@ -236,6 +259,10 @@ mod tests {
             "read:or ders",
             "read:o*s",
             "read:**",
+            "cursor:",
+            "cursor:team/a",
+            "cursor:**",
+            "cursor:a\n",
             "append:orders",
             "Admin",
             "admin:orders",
