@@ -25,6 +25,17 @@ pub enum KeyError {
         /// Shell command that corrects them.
         command: String,
     },
+    /// The file belongs to a user who is neither this one nor root.
+    #[error(
+        "{} belongs to another user, who can read and change it: run this as that user (sudo -u '#{owner}'), or use a copy of your own",
+        file.display()
+    )]
+    OtherOwner {
+        /// Path of the file.
+        file: PathBuf,
+        /// Id of that user.
+        owner: u32,
+    },
     /// The content of a file cannot be used.
     #[error("{}: {error}", file.display())]
     InFile {

@@ -10,12 +10,26 @@ use std::{
 use tempfile::NamedTempFile;
 use zeroize::Zeroizing;
 
-/// The shell command that denies other users access to a file. `None`: only this user and root have access.
-pub fn chmod_command(path: &Path, found: &Metadata) -> Option<String> {
+/// Checks that only this user and root have access to a file.
+///
+/// # Errors
+/// [`KeyError::OtherOwner`], [`KeyError::NotPrivate`].
+pub fn check_private(path: &Path, found: &Metadata) -> Result<(), KeyError> {
+    check_access(path, found.uid(), found.mode(), geteuid().as_raw())
+}
+
+fn check_access(path: &Path, owner: u32, mode: u32, user: u32) -> Result<(), KeyError> {
+    if is_private(owner, mode, user) {
+        return Ok(());
+    }
+    // Do not advise `chown` here: the owner may be a node that needs the file.
+    if owner != user && owner != 0 {
+        return Err(KeyError::OtherOwner { file: path.into(), owner });
+    }
+
     let file = path.display();
-    let user = geteuid().as_raw();
-    let chown = if found.uid() == user { String::new() } else { format!("chown {user} {file} && ") };
-    (!is_private(found.uid(), found.mode(), user)).then(|| format!("{chown}chmod 600 {file}"))
+    let chown = if owner == user { String::new() } else { format!("chown {user} {file} && ") };
+    Err(KeyError::NotPrivate { file: path.into(), mode: mode & 0o7777, command: format!("{chown}chmod 600 {file}") })
 }
 
 /// Whether only `user` and root have access to a file with this owner and mode. In a file of root a group may read:
@@ -32,9 +46,7 @@ pub(crate) fn load<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, KeyErro
     let unreadable = |error| KeyError::Unreadable { file: path.into(), error };
     let mut file = File::open(path).map_err(unreadable)?;
     let found = file.metadata().map_err(unreadable)?;
-    if let Some(command) = chmod_command(path, &found) {
-        return Err(KeyError::NotPrivate { file: path.into(), mode: found.mode() & 0o7777, command });
-    }
+    check_private(path, &found)?;
 
     let mut text = Zeroizing::new(String::new());
     file.read_to_string(&mut text).map_err(unreadable)?;
@@ -117,5 +129,17 @@ mod tests {
         ] {
             assert_eq!(is_private(owner, mode, user), expected, "owner {owner}, mode {mode:o}");
         }
+    }
+
+    #[test]
+    fn file_of_another_user_is_refused_without_advice_to_take_it() {
+        let refusal =
+            |owner, mode, user| check_access(Path::new("k"), owner, mode, user).expect_err("refused").to_string();
+        for (mode, user) in [(0o600, 0), (0o644, 0), (0o644, 1001)] {
+            let text = refusal(1000, mode, user);
+            assert!(text.starts_with("k belongs to another user") && text.contains("sudo -u '#1000'"), "{text}");
+            assert!(!text.contains("chown"), "{text}");
+        }
+        assert!(refusal(0, 0o644, 1000).ends_with("(mode 0644): type \"chown 1000 k && chmod 600 k\""));
     }
 }

@@ -38,7 +38,7 @@ pub use client::{ClientTls, Protocol};
 pub use connector::Connector;
 pub use credentials::{Addresses, Credentials};
 pub use error::KeyError;
-pub use files::{chmod_command, save as save_secret};
+pub use files::{check_private, save as save_secret};
 pub use key::{CLUSTER_KEY, ClusterKey};
 pub use node::{NodeTls, PeerCertificate};
 pub use own_certificate::OwnCertificate;

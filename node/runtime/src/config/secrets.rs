@@ -1,7 +1,7 @@
 //! Where secrets may be configured: only in a file that other users can neither read nor change.
 //!
 //! Environment variables are not accepted. Other processes of the user, child processes and crash reports can read them.
-use corduroy_tls::chmod_command;
+use corduroy_tls::{KeyError, check_private};
 use std::{fs, path::Path};
 
 /// Says why secrets from this source are refused, and what to do. `file`: the configuration file, or `None` for the environment.
@@ -14,10 +14,10 @@ pub(super) fn refusal(file: Option<&Path>) -> Option<String> {
     };
 
     match fs::metadata(file) {
-        Ok(found) => {
-            let command = chmod_command(file, &found)?;
-            Some(format!("other users can read this file; type `{command}`"))
-        }
+        Ok(found) => Some(match check_private(file, &found).err()? {
+            KeyError::NotPrivate { command, .. } => format!("other users can read this file; type `{command}`"),
+            other => other.to_string(),
+        }),
         Err(error) => Some(format!("cannot find out who can read this file: {error}")),
     }
 }
