@@ -137,8 +137,12 @@ pub async fn back_up(
 /// wrong one. Empty files are allowed, because the output of this run may be redirected to one.
 fn claim(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
     let names = disk.list(dir).map_err(failed("cannot list", dir))?;
-    if names.iter().any(|name| name == manifest::FILE || name == manifest::SIDE_FILE) {
-        return Ok(());
+    let has = |file: &str| names.iter().any(|name| name == file);
+    if has(manifest::FILE) {
+        return Manifest::read(disk, dir).map(drop);
+    }
+    if has(manifest::SIDE_FILE) {
+        return manifest::read_own(disk, dir, manifest::SIDE_FILE).map(drop);
     }
 
     let is_empty = |name: &str| disk.open_read(&dir.join(name)).and_then(|file| file.len()).is_ok_and(|len| len == 0);

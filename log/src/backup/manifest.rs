@@ -2,8 +2,8 @@
 use super::{BackupError, damaged, failed, file::LogFile};
 use crate::{id::ClusterId, world::Disk};
 use corduroy_proto::Timestamp;
-use serde::{Deserialize, Serialize};
-use std::{io, path::Path};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use std::{collections::BTreeMap, io, path::Path};
 
 pub(super) const FILE: &str = "backup.toml";
 /// The next manifest. It also marks a directory whose first backup is not complete.
@@ -47,7 +47,7 @@ impl Manifest {
             return Ok(None);
         }
 
-        let bytes = read_file(disk, &path).map_err(failed("cannot read", &path))?;
+        let bytes = read_own(disk, dir, FILE)?;
         let text = String::from_utf8(bytes).map_err(damaged(&path))?;
         let VersionToml { version } = toml::from_str(&text).map_err(damaged(&path))?;
         if version != VERSION {
@@ -113,6 +113,28 @@ impl Manifest {
         };
         replace_file(disk, dir, &toml).map_err(failed("cannot write", &dir.join(FILE)))
     }
+}
+
+/// Reads [`FILE`] or [`SIDE_FILE`]. Refuses a file with that name that another program has written.
+pub(super) fn read_own(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Vec<u8>, BackupError> {
+    let path = dir.join(name);
+    let bytes = read_file(disk, &path).map_err(failed("cannot read", &path))?;
+    if is_foreign(&bytes) {
+        let dir = dir.display();
+        return Err(BackupError::Refused(format!(
+            "{dir} is no backup: its {name} belongs to another program. Name another directory"
+        )));
+    }
+    Ok(bytes)
+}
+
+/// Whether these bytes are TOML with other keys than a manifest. One that is damaged, cut short or of a later version is not foreign.
+fn is_foreign(bytes: &[u8]) -> bool {
+    let Ok(keys) = toml::from_str::<BTreeMap<String, IgnoredAny>>(&String::from_utf8_lossy(bytes)) else {
+        return false;
+    };
+    let has_typical_key = ["incarnation", "as_of"].iter().any(|key| keys.contains_key(*key));
+    !has_typical_key && keys.keys().any(|key| key != "version" && key != "cluster")
 }
 
 /// Reads a file, but at most [`MAX_LEN`] bytes.

@@ -111,6 +111,7 @@ async fn directory_of_one_of_three_nodes_restores_the_shop() {
     let new = cluster.dir().join("new-1");
     assert!(restore(1, &["--folder", &old, "--yes"], &new).contains("is in use by another process"));
     assert!(command(&cluster, 1, &["backup", &old]).contains("is no backup, and has other files"));
+    directory_of_another_program_is_left_as_it_is(&cluster);
     let mut checkouts = ConcurrentCheckouts::of(&callers, &shop.orders[..20], 10);
     checkouts.release(20);
     checkouts.wait_for_results(20, &cluster).await;
@@ -266,4 +267,16 @@ async fn reader_of_records_lost_in_a_restore_gets_an_error() {
     cluster.wait_until("new orders have the offsets of the lost one", has_grown).await;
     assert_eq!(after(&lost.1).await, Err("422 Unprocessable Entity".into()));
     assert_eq!(after(&kept.1).await, Ok(format!("{}{suffix}", kept.1)));
+}
+
+fn directory_of_another_program_is_left_as_it_is(cluster: &Cluster) {
+    for (name, text) in
+        [("backup.toml", "target = 's3'"), ("backup.toml", "version = 1\n[a]"), ("backup.toml.new", "target = 's3'")]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(name), text).unwrap();
+        let error = command(cluster, 1, &["backup", dir.path().to_str().unwrap()]);
+        assert!(error.contains(&format!("is no backup: its {name} belongs to another program")), "{error}");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "{name}");
+    }
 }
