@@ -61,7 +61,7 @@ pub struct JoinRequest {
     /// Peer addresses (host:port) of existing members. They are asked in turn.
     pub contacts: Vec<String>,
     /// The addresses of this node, with any id. If a member with this peer address does not run any more, this node
-    /// replaces it.
+    /// replaces it. So it does if that member has another name for the address.
     pub address: NodeAddress,
     /// Address on which this node listens for other nodes. `None`: `address.peer`.
     pub listen: Option<String>,

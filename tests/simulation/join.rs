@@ -108,6 +108,25 @@ fn wiped_machine_replaces_its_old_node() {
 }
 
 #[test]
+fn newcomer_replaces_lost_node_whose_address_leads_to_it() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let cluster = start(&sim).await;
+        cluster.kill(3);
+        sim.sleep(Duration::from_secs(10)).await;
+
+        // A newcomer at an address of its own replaces nobody.
+        assert_eq!(cluster.join(4).await.unwrap(), 4);
+        sim.sleep(Duration::from_secs(10)).await;
+        assert_eq!(members(&cluster, 1), [1, 2, 3, 4]);
+
+        sim.alias("node-3", "node-5");
+        assert_eq!(cluster.join(5).await.unwrap(), 5);
+        wait(&sim, "the removal of node 3", || members(&cluster, 1) == [1, 2, 4, 5]).await;
+    });
+}
+
+#[test]
 fn address_of_running_node_is_refused() {
     let sim = Sim::seed(4);
     sim.run(async {

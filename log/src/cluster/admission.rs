@@ -188,16 +188,36 @@ impl Controller {
         let address = newcomer.peer.clone();
         let owner = self.find_owner(newcomer).await;
 
-        let members = self.members.all();
         let active = self.members.active();
-        let same_address = members.iter().filter(|member| member.peer == address).map(|member| member.id);
-        let predecessor = match same_address.filter(|node| active.contains(node)).max() {
-            // With any other owner the newcomer is refused anyway, and checking the predecessor takes time.
-            Some(node) if owner == AddressOwner::Newcomer => Some(self.predecessor(node).await),
+        // With any other owner the newcomer is refused anyway, and checking the predecessor takes time.
+        let previous_owner = match owner {
+            AddressOwner::Newcomer => self.previous_owner(newcomer, &active).await,
             _ => None,
+        };
+        let predecessor = match previous_owner {
+            Some(node) => Some(self.predecessor(node).await),
+            None => None,
         };
 
         Facts { address, owner, predecessor, members: active.len() }
+    }
+
+    /// The active member whose address leads to the newcomer now. The newcomer may have another name for that address.
+    async fn previous_owner(&self, newcomer: &NodeRegistered, active: &[NodeId]) -> Option<NodeId> {
+        let mut members = self.members.all();
+        members.retain(|member| active.contains(&member.id));
+        if let Some(member) = members.iter().rfind(|member| member.peer == newcomer.peer) {
+            return Some(member.id);
+        }
+
+        members.retain(|member| member.id != self.host.node && !self.host.peers.is_connected(member.id));
+        let answers = join_all(members.iter().map(|member| identify(&self.host.env.net, &member.peer))).await;
+        let is_newcomer = |check: JoinCheck| check.incarnation == newcomer.incarnation;
+        members
+            .iter()
+            .zip(answers)
+            .filter_map(|(member, answer)| answer.is_ok_and(is_newcomer).then_some(member.id))
+            .max()
     }
 
     /// Finds out who answers at the address of a newcomer.

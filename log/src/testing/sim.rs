@@ -323,6 +323,11 @@ impl Sim {
         self.universe().refuse(a, b);
     }
 
+    /// Lets new connections to `name` reach the listener at `address`, as a second DNS name does.
+    pub fn alias(&self, name: &str, address: &str) {
+        self.universe().alias(name, address);
+    }
+
     /// Ends [`Sim::refuse`] for two nodes. [`Sim::heal_all`] does so for all links.
     pub fn stop_refusing(&self, a: NodeId, b: NodeId) {
         self.universe().stop_refusing(|first, second| (first, second) == (a.min(b), a.max(b)));

@@ -55,6 +55,8 @@ impl Listener {
 pub(super) struct Network {
     /// The node that last listened at an address.
     addresses: BTreeMap<String, NodeId>,
+    /// Other names of addresses.
+    aliases: BTreeMap<String, String>,
     listeners: BTreeMap<String, Listener>,
     /// Cut links, with a number that tells one cut from a later one.
     cuts: BTreeMap<(NodeId, NodeId), u64>,
@@ -157,6 +159,10 @@ impl Universe {
         self.trace().event(format_args!("connections {a} - {b} are refused"));
         lock(&self.network).refused.insert((a.min(b), a.max(b)));
         self.reset(a, b);
+    }
+
+    pub(super) fn alias(&self, name: &str, address: &str) {
+        lock(&self.network).aliases.insert(name.to_owned(), address.to_owned());
     }
 
     pub(super) fn stop_refusing(&self, which: impl Fn(NodeId, NodeId) -> bool) {
@@ -374,6 +380,8 @@ impl Net for SimNet {
         purpose: Purpose,
     ) -> BoxFuture<'a, Result<Connection, NetError>> {
         Box::pin(async move {
+            let resolved = lock(&self.universe.network).aliases.get(address).cloned();
+            let address = resolved.as_deref().unwrap_or(address);
             let unreachable = |why: &str| NetError::Unreachable(format!("{address}: {why}"));
             let universe = &self.universe;
             let here = self.life.node;
