@@ -39,6 +39,10 @@ use tokio::{
 
 /// Estimated overhead of a record and of each header in a request, in bytes.
 const RECORD_OVERHEAD: usize = 24;
+/// Upper bound for the header of a batch, in bytes.
+const BATCH_OVERHEAD: usize = 128;
+/// Records are combined into requests of up to this many bytes, unless `limits.batch` of the cluster is lower.
+const REQUEST_BYTES: usize = 512 << 10;
 /// By how many bytes a request may exceed the limit of the cluster. Larger ones are refused here, because a node would end the
 /// whole stream.
 const REQUEST_SLACK: u64 = 512 << 10;
@@ -299,7 +303,16 @@ impl Client {
             in_flight_bytes: self.in_flight_bytes(),
             idempotent: true,
             stop_at_failure: false,
-            limits: Limits { requests: 8, request_bytes: 512 << 10, request_records: usize::MAX },
+            limits: Limits { requests: 8, request_bytes: self.request_bytes(), request_records: usize::MAX },
+        }
+    }
+
+    /// The size up to which records are combined into one request.
+    fn request_bytes(&self) -> usize {
+        match self.routes().batch_bytes.load(Ordering::Relaxed) {
+            // No node has answered yet.
+            0 => REQUEST_BYTES,
+            limit => usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(BATCH_OVERHEAD).min(REQUEST_BYTES),
         }
     }
 }
@@ -352,6 +365,37 @@ impl Producer {
             self.check_keys(partition, &records).await.map_err(|error| self.refuse(partition, error))?;
         }
         self.enqueue(partition, records, size).await
+    }
+
+    /// Splits records into batches for [`Producer::send_batch`] that fit into `limits.batch` of the cluster, and keeps their order.
+    /// A record that does not fit gets a batch of its own.
+    ///
+    /// ```
+    #[doc = include_str!("../doc/topic.rs")]
+    /// # use corduroy_client::NewRecord;
+    /// let producer = client.producer("orders").partition(0).build();
+    /// for batch in producer.split(vec![NewRecord::new("placed"); 10]) {
+    ///     producer.send_batch(batch).await?;
+    /// }
+    /// # Ok(()) }) }
+    /// ```
+    pub fn split(&self, records: Vec<NewRecord>) -> Vec<Vec<NewRecord>> {
+        let mut batches: Vec<Vec<NewRecord>> = Vec::new();
+        let mut bytes = 0;
+        for record in records {
+            let size = encoded_size(&record);
+            match batches.last_mut() {
+                Some(last) if bytes + size <= self.inner.options.limits.request_bytes => {
+                    last.push(record);
+                    bytes += size;
+                }
+                _ => {
+                    batches.push(vec![record]);
+                    bytes = size;
+                }
+            }
+        }
+        batches
     }
 
     /// Queues records for a partition, regardless of their keys.

@@ -106,6 +106,7 @@ fn cases() -> Vec<Case> {
     use Entrance::{CommandLine, Embedded, Http};
     const SPLIT: &str = "appended to 0, 1, 2";
     let large = vec![NewRecord::new("x".repeat(RECORD_BYTES + 1))];
+    let many = vec![NewRecord::new("x".repeat(100)); 2500];
     vec![
         case("append to a partition", append(Some(1), &["c"]), "appended to 1"),
         case("append with a key", append(None, &["c"]), "appended to 2"),
@@ -120,6 +121,12 @@ fn cases() -> Vec<Case> {
             Action::Append { partition: Some(0), records: large, sequence: None },
             REFUSED,
         ),
+        case(
+            "append above `limits.batch`",
+            Action::Append { partition: Some(0), records: many, sequence: None },
+            REFUSED,
+        )
+        .except(&[(CommandLine, "appended to 0")]),
         case("append to a topic that does not exist", append(Some(0), &[""]), REFUSED).at("unknown"),
         case("append to an invalid name", append(Some(0), &[""]), REFUSED).at("a!b"),
         case("append to `_cluster`", append(Some(0), &[""]), REFUSED).at("_cluster"),

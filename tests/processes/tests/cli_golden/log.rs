@@ -110,6 +110,11 @@ fn printed_records_can_be_appended_again(up: &Up) {
     assert!(error.ends_with("No line after line 1 was appended\n"), "{error}");
     assert!(up.ok(&["read", "mirror/0", "--from", "-1"]).contains(r#""value":"a""#));
 
+    // With their key, these lines are larger than `limits.batch`.
+    let key = "k".repeat(100_000);
+    let acks = up.pipe(&["append", "mirror", "--partition", "1", "--key", &key, "--format", "text"], &[b'\n'; 50]);
+    assert_eq!(acks, String::from_iter((5..55).map(|offset| format!("1\t{offset}\n"))));
+
     let file = up.dir().join("invalid.json");
     fs::write(&file, "{\"value\":\"fine\"}\n{\"key\":\"customer-7\"}\n{\"value\":\"late\"}\n").expect("written");
     assert_eq!(

@@ -22,7 +22,8 @@ use crate::{
     records::InputRecord,
 };
 use bytes::Bytes;
-use corduroy_client::{Ack, Client, Delivery, Error, NewRecord, Producer, partition_for_key};
+use corduroy_client::{Client, Delivery, Error, NewRecord, Producer, partition_for_key};
+use futures::future::join_all;
 use serde::Serialize;
 use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf};
 use tokio::sync::{Notify, mpsc};
@@ -81,10 +82,29 @@ pub(super) struct Args {
 /// A chunk in flight, and the batches to which its lines belong.
 struct PendingChunk {
     first_line: u64,
-    /// For each line, the index of its batch in `batches`.
-    batch_of_line: Vec<usize>,
-    /// One for each producer. `None`: it gets no line of this chunk.
-    batches: Vec<Option<Result<Delivery, Error>>>,
+    /// For each line, the index of its producer.
+    producer_of_line: Vec<usize>,
+    /// For each producer, the batches with its lines, in order.
+    batches: Vec<Vec<PendingBatch>>,
+}
+
+/// Records that are appended together or not at all.
+struct PendingBatch {
+    records: u64,
+    delivery: Result<Delivery, Error>,
+}
+
+impl PendingBatch {
+    /// Waits for the result of each record.
+    async fn results(self) -> impl Iterator<Item = Result<RecordAck, Error>> {
+        let result = match self.delivery {
+            Ok(delivery) => delivery.await,
+            Err(error) => Err(error),
+        };
+        (0..self.records).map(move |index| {
+            result.clone().map(|ack| RecordAck { partition: ack.partition, offset: ack.first_offset + index })
+        })
+    }
 }
 
 #[derive(Serialize)]
@@ -167,25 +187,26 @@ async fn send(
         };
 
         let mut records: Vec<Vec<NewRecord>> = router.producers.iter().map(|_| Vec::new()).collect();
-        let mut batch_of_line = Vec::with_capacity(chunk.records.len());
+        let mut producer_of_line = Vec::with_capacity(chunk.records.len());
         for (line, InputRecord { record, partition }) in (chunk.first_line..).zip(chunk.records) {
             let record = NewRecord { key: key.clone().or(record.key), ..record };
-            let batch =
+            let producer =
                 partition.map_or_else(|| router.producer_of(line, record.key.as_deref()), |named| named as usize);
-            batch_of_line.push(batch);
-            records[batch].push(record);
+            producer_of_line.push(producer);
+            records[producer].push(record);
         }
 
         let mut batches = Vec::with_capacity(records.len());
         for (producer, records) in router.producers.iter().zip(records) {
-            batches.push(match records.is_empty() {
-                true => None,
-                false => Some(producer.send_batch(records).await),
-            });
+            let mut pending = Vec::new();
+            for batch in producer.split(records) {
+                pending.push(PendingBatch { records: batch.len() as u64, delivery: producer.send_batch(batch).await });
+            }
+            batches.push(pending);
         }
 
         // Cannot fail: `print` receives until the sender is dropped.
-        let _ = sent.send(PendingChunk { first_line: chunk.first_line, batch_of_line, batches }).await;
+        let _ = sent.send(PendingChunk { first_line: chunk.first_line, producer_of_line, batches }).await;
     }
 }
 
@@ -210,31 +231,25 @@ async fn print(
                 answers.recv().await
             }
         };
-        let Some(PendingChunk { first_line, batch_of_line, batches }) = next else { break };
+        let Some(PendingChunk { first_line, producer_of_line, batches }) = next else { break };
 
-        let mut outcomes = Vec::with_capacity(batches.len());
-        for batch in batches {
-            outcomes.push(match batch {
-                Some(Ok(delivery)) => Some(delivery.await),
-                Some(Err(error)) => Some(Err(error)),
-                None => None,
-            });
+        let mut results = Vec::with_capacity(batches.len());
+        for of_producer in batches {
+            results.push(join_all(of_producer.into_iter().map(PendingBatch::results)).await.into_iter().flatten());
         }
 
-        let mut taken = vec![0; outcomes.len()];
-        for (line, batch) in (first_line..).zip(batch_of_line) {
-            match outcomes[batch].as_ref().expect("the batch holds this line") {
-                Ok(appended) => {
-                    printed = printed.and_then(|()| print_ack(&mut out, format, appended, taken[batch]));
+        for (line, producer) in (first_line..).zip(producer_of_line) {
+            match results[producer].next().expect("a batch holds this line") {
+                Ok(ack) => {
+                    printed = printed.and_then(|()| print_ack(&mut out, format, &ack));
                     progress.acknowledged();
                     report.last_possible = line + 1;
                 }
                 Err(error) => {
                     failed.notify_one();
-                    report.failed(line, batch, error);
+                    report.failed(line, producer, &error);
                 }
             }
-            taken[batch] += 1;
         }
     }
 
@@ -242,10 +257,9 @@ async fn print(
     (report, printed.and_then(|()| out.flush()))
 }
 
-fn print_ack(out: &mut Output, format: Format, appended: &Ack, index: u64) -> Result<(), Failure> {
-    let ack = RecordAck { partition: appended.partition, offset: appended.first_offset + index };
+fn print_ack(out: &mut Output, format: Format, ack: &RecordAck) -> Result<(), Failure> {
     match format {
-        Format::Json => out.json(&ack),
+        Format::Json => out.json(ack),
         Format::Text => out.line(&format!("{}\t{}", ack.partition, ack.offset)),
     }
 }
