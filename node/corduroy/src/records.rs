@@ -15,7 +15,7 @@ use corduroy_runtime::{
     service::{Content, Decoder},
     streams::{HeaderJson, NewRecordJson, RecordFieldError},
 };
-use serde::{Serialize, Serializer, ser::SerializeMap};
+use serde::{Deserialize, Serialize, Serializer, ser::SerializeMap};
 use std::fmt;
 
 /// Writes one record: as JSON, or as text with tabs between its fields. `decoder` is the decoder of its topic.
@@ -139,6 +139,17 @@ pub(super) fn parse(line: &[u8]) -> Result<InputRecord, InvalidRecord> {
     let partition = json.partition;
     let record = NewRecord::try_from(json).map_err(InvalidRecord::Fields)?;
     Ok(InputRecord { record, partition })
+}
+
+/// The `time` of a record in JSON, in milliseconds since 1970. `None`: it has none in RFC 3339.
+pub(super) fn parse_time_ms(line: &[u8]) -> Option<i64> {
+    #[derive(Deserialize)]
+    struct TimeJson {
+        time: String,
+    }
+
+    let TimeJson { time } = serde_json::from_slice(line).ok()?;
+    time.parse().ok().map(jiff::Timestamp::as_millisecond)
 }
 
 /// Formats a time as RFC 3339 in UTC, with microseconds: `2026-01-02T03:04:05.000006Z`.

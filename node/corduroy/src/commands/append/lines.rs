@@ -30,15 +30,28 @@ pub(super) enum InputFormat {
     Json,
 }
 
-impl InputFormat {
-    /// Parses a line. The record has a partition only if `partitions` is given, and must then go to that partition.
-    fn record(self, line: Bytes, partitions: Option<u32>) -> Result<InputRecord, LineError> {
-        if self == InputFormat::Lines {
+/// How lines become records.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LineParser {
+    pub(super) format: InputFormat,
+    /// The number of partitions, if each line must name the one that its record goes to.
+    pub(super) partitions: Option<u32>,
+    /// A record without an event time gets the time in its line as one.
+    pub(super) keeps_times: bool,
+}
+
+impl LineParser {
+    fn record(self, line: Bytes) -> Result<InputRecord, LineError> {
+        if self.format == InputFormat::Lines {
             return Ok(InputRecord { record: NewRecord::new(line), partition: None });
         }
 
-        let parsed = records::parse(&line).map_err(LineError::NotARecord)?;
-        match partitions {
+        let mut parsed = records::parse(&line).map_err(LineError::NotARecord)?;
+        if self.keeps_times && parsed.record.event_time_ms.is_none() {
+            parsed.record.event_time_ms = Some(records::parse_time_ms(&line).ok_or(LineError::NoTime)?);
+        }
+
+        match self.partitions {
             None => Ok(InputRecord { partition: None, ..parsed }),
             Some(count) if parsed.partition.is_some_and(|partition| partition < count) => Ok(parsed),
             Some(count) => Err(LineError::NoPartition { count }),
@@ -52,6 +65,7 @@ enum LineError {
     Unreadable(io::Error),
     TooLong,
     NotARecord(InvalidRecord),
+    NoTime,
     /// The line names none of the `count` partitions of the topic.
     NoPartition {
         count: u32,
@@ -64,6 +78,7 @@ impl fmt::Display for LineError {
             Self::Unreadable(error) => write!(f, "cannot be read: {error}"),
             Self::TooLong => write!(f, "is longer than {} MiB", MAX_LINE >> 20),
             Self::NotARecord(error) => write!(f, "is not a record in JSON: {error}"),
+            Self::NoTime => f.write_str("has no `eventTimeMs`, and no `time` such as 2026-11-27T10:00:00Z"),
             Self::NoPartition { count } => write!(f, "names no partition of the topic, which has {count}"),
         }
     }
@@ -91,19 +106,14 @@ pub(super) fn open(path: &Path) -> Result<Box<dyn Read + Send>, Failure> {
 }
 
 /// Reads records on a separate thread, until the end or an invalid line. Its error comes after the records before it.
-/// With the number of `partitions`, each line must name one.
-pub(super) fn read(
-    input: Box<dyn Read + Send>,
-    format: InputFormat,
-    partitions: Option<u32>,
-) -> mpsc::Receiver<Result<Chunk, Failure>> {
+pub(super) fn read(input: Box<dyn Read + Send>, parser: LineParser) -> mpsc::Receiver<Result<Chunk, Failure>> {
     let (chunks, receiver) = mpsc::channel(READ_AHEAD);
     std::thread::spawn(move || {
         let mut input = BufReader::with_capacity(CHUNK_BYTES, input);
         let mut line = 0;
         loop {
             let mut chunk = Chunk { first_line: line, records: Vec::new() };
-            let filled = fill(&mut chunk.records, &mut input, format, partitions);
+            let filled = fill(&mut chunk.records, &mut input, parser);
             line += chunk.records.len() as u64;
             if !chunk.records.is_empty() && chunks.blocking_send(Ok(chunk)).is_err() {
                 return;
@@ -128,18 +138,17 @@ pub(super) fn read(
 fn fill(
     records: &mut Vec<InputRecord>,
     input: &mut BufReader<impl Read>,
-    format: InputFormat,
-    partitions: Option<u32>,
+    parser: LineParser,
 ) -> Result<bool, LineError> {
     let mut bytes = 0;
     while let Some(line) = next_line(input)? {
         // Editors leave an empty last line.
-        if format == InputFormat::Json && line.is_empty() && input.fill_buf().is_ok_and(<[u8]>::is_empty) {
+        if parser.format == InputFormat::Json && line.is_empty() && input.fill_buf().is_ok_and(<[u8]>::is_empty) {
             break;
         }
 
         bytes += line.len();
-        records.push(format.record(line, partitions)?);
+        records.push(parser.record(line)?);
         if bytes >= CHUNK_BYTES || records.len() >= CHUNK_LINES || !input.buffer().contains(&b'\n') {
             return Ok(true);
         }
@@ -173,7 +182,8 @@ mod tests {
 
     /// The values of all records, and the error at their end.
     fn read_all(input: &[u8], format: InputFormat) -> (Vec<Bytes>, Option<String>) {
-        let mut chunks = read(Box::new(io::Cursor::new(input.to_vec())), format, None);
+        let parser = LineParser { format, partitions: None, keeps_times: false };
+        let mut chunks = read(Box::new(io::Cursor::new(input.to_vec())), parser);
         let mut values = Vec::new();
         while let Some(chunk) = chunks.blocking_recv() {
             match chunk {
@@ -225,5 +235,14 @@ mod tests {
         assert_eq!(values, ["a", "b"]);
         let error = error.expect("line 3 is invalid");
         assert!(error.starts_with("line 3 is not a record in JSON: expected value at column 1. "), "{error}");
+    }
+
+    #[test]
+    fn kept_time_becomes_the_event_time_unless_there_is_one() {
+        let parser = LineParser { format: InputFormat::Json, partitions: None, keeps_times: true };
+        let time = |line: &'static str| parser.record(line.into()).ok().and_then(|input| input.record.event_time_ms);
+        assert_eq!(time(r#"{"time":"1970-01-01T00:00:01.500900Z","value":"a"}"#), Some(1500));
+        assert_eq!(time(r#"{"time":"1970-01-01T00:00:01Z","eventTimeMs":7,"value":"a"}"#), Some(7));
+        assert!(matches!(parser.record(r#"{"time":"soon","value":"a"}"#.into()), Err(LineError::NoTime)));
     }
 }

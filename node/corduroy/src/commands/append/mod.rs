@@ -11,7 +11,7 @@ mod lines;
 mod progress;
 
 use self::{
-    lines::{Chunk, InputFormat},
+    lines::{Chunk, InputFormat, LineParser},
     progress::Progress,
 };
 use crate::{
@@ -47,10 +47,10 @@ Examples:
   seq 1000 | corduroy append orders
   corduroy append orders --partition 2 --file events.jsonl
   echo 'placed' | corduroy append orders --key customer-7
-  corduroy read orders | corduroy append copies --input json --keep-partitions
+  corduroy read orders | corduroy append copies --input json --keep-partitions --keep-times
 
 --input json takes records as `corduroy read` and `corduroy dump` print them: {\"key\",\"value\",\"headers\"} per \
-line. Only the value is required; offset and time are ignored, and so is partition without --keep-partitions. An invalid line ends the append: only the \
+line. Only the value is required; offset is ignored, and so are partition and time without --keep-partitions and --keep-times. An invalid line ends the append: only the \
 lines before it are appended.
 
 A null value is {\"nullValue\":true}. \"eventTimeMs\" is your own time, in milliseconds since 1970.
@@ -69,6 +69,9 @@ pub(super) struct Args {
     /// Append each record to the partition that its JSON names, so that a copy has the same order.
     #[arg(long, conflicts_with = "partition")]
     keep_partitions: bool,
+    /// Store the time in the JSON of each record as its eventTimeMs, unless it has one. Its log time is that of this append.
+    #[arg(long)]
+    keep_times: bool,
     /// Key of all records. Chooses the partition, unless --partition is given.
     #[arg(long, value_name = "K")]
     key: Option<String>,
@@ -119,14 +122,15 @@ pub(super) fn run(args: Args, format: Option<Format>) -> Result<(), Failure> {
 }
 
 async fn append(args: Args, format: Format) -> Result<(), Failure> {
-    if args.keep_partitions && args.input != InputFormat::Json {
-        return Err(Failure::usage("--keep-partitions needs --input json"));
+    if (args.keep_partitions || args.keep_times) && args.input != InputFormat::Json {
+        return Err(Failure::usage("--keep-partitions and --keep-times need --input json"));
     }
 
     let input = lines::open(&args.file)?;
     let client = args.grpc.client().await?;
     let router = LineRouter::new(&client, &args).await?;
-    let chunks = lines::read(input, args.input, args.keep_partitions.then_some(router.producers.len() as u32));
+    let partitions = args.keep_partitions.then_some(router.producers.len() as u32);
+    let chunks = lines::read(input, LineParser { format: args.input, partitions, keeps_times: args.keep_times });
 
     let (sent, answers) = mpsc::channel(MAX_IN_FLIGHT);
     let failed = Notify::new();
