@@ -114,7 +114,7 @@ async fn every_reader_is_told_about_deleted_records() {
     let client = cluster.client().await;
     let http = HttpClient::of(&cluster);
     let receiver = Receiver::start(&[("main", PARTNER)]).await;
-    command(&cluster, 0, &["topics", "create", TOPIC, "--partitions", "1"]);
+    command(&cluster, 0, &["topics", "create", TOPIC, "--partitions", "1", "--key-index"]);
     let wanted = json!({ "url": receiver.url("/clicks"), "topics": [TOPIC], "secrets": ["main"] });
     let webhook = http.ask(0, "POST", "/_corduroy/webhooks", &[], Some(&wanted)).await.unwrap();
     let webhook = webhook.header("location").unwrap_or_else(|| panic!("{webhook:?}"));
@@ -163,6 +163,7 @@ async fn every_reader_is_told_about_deleted_records() {
     for arguments in [
         &["read", TOPIC, "--from", "-4"][..],
         &["read", TOPIC, "--from", "@-1h"],
+        &["read", TOPIC, "--key", "a"],
         &["cursors", "set", "clicks/0", "late", "1"],
     ] {
         let output = crate::harness::run([arguments, &["--grpc", &grpc]].concat());

@@ -23,6 +23,8 @@ mod group;
 
 /// Pause between two attempts to reach a partition that is down.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A record whose time is further in the future than this shows that a clock was wrong.
+const MAX_AHEAD: Duration = Duration::from_secs(60);
 
 /// Consecutive records of one partition.
 struct Batch {
@@ -182,7 +184,8 @@ pub(super) fn run(args: Args, app: &App, format: Option<Format>) -> Result<(), F
             }
         };
 
-        let mut sink = Sink { out: Output::new().exit_when_closed(), format, decoder, left: args.max };
+        let checks_times = matches!(args.from, StartPosition::At(_));
+        let mut sink = Sink { out: Output::new().exit_when_closed(), format, decoder, left: args.max, checks_times };
         if let Some(group) = &args.group {
             return reader.read_as_member(group, &mut sink).await;
         }
@@ -219,6 +222,20 @@ struct Sink {
     decoder: Decoder,
     /// Records that may still be printed. `None`: no maximum.
     left: Option<u64>,
+    /// The records are selected by their times, and no wrong time has been reported yet.
+    checks_times: bool,
+}
+
+/// The warning for a record with a time in the future.
+fn clock_warning(time: Timestamp, now: Timestamp) -> Option<String> {
+    let ahead = Duration::from_secs(Duration::from_micros(time.0.saturating_sub(now.0)).as_secs());
+    (ahead > MAX_AHEAD).then(|| {
+        format!(
+            "a record has a time {} in the future, because the clock of this machine or those of the nodes were wrong. \
+             So --from may select older records than you expect: give an offset instead",
+            humantime::format_duration(ahead)
+        )
+    })
 }
 
 impl Sink {
@@ -227,6 +244,14 @@ impl Sink {
     }
 
     fn take(&mut self, partition: u32, batch: &[Record]) -> Result<(), Failure> {
+        // Log time never goes back, so the last record has the latest one.
+        if self.checks_times
+            && let Some(warning) = batch.last().and_then(|last| clock_warning(last.time, SystemTime::now().into()))
+        {
+            eprintln!("warning: {warning}");
+            self.checks_times = false;
+        }
+
         for record in batch {
             if self.is_full() {
                 break;
@@ -447,5 +472,13 @@ mod tests {
         assert_eq!("orders".parse::<Target>(), target("orders", None));
         assert_eq!("orders/3".parse::<Target>(), target("orders", Some(3)));
         assert!("orders/x".parse::<Target>().is_err());
+    }
+
+    #[test]
+    fn record_with_a_time_in_the_future_causes_a_warning() {
+        let warning = |seconds: u64| clock_warning(Timestamp(seconds * 1_000_000), Timestamp(100_000_000));
+        assert_eq!([0, 100, 160].map(warning), [None, None, None]);
+        let text = warning(100 + 86_400).expect("a day ahead");
+        assert!(text.starts_with("a record has a time 1day in the future"), "{text}");
     }
 }

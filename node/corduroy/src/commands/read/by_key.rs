@@ -1,6 +1,7 @@
 //! `corduroy read --key`: the records of one key.
-use super::{Failure, Reader, Sink};
+use super::{Failure, Reader, Sink, StartPosition};
 use corduroy_client::partition_for_key;
+use corduroy_runtime::program;
 
 /// Partition to which records with this key are appended by default.
 pub(super) fn partition_of(key: &str, partitions: usize) -> u32 {
@@ -17,6 +18,16 @@ impl Reader {
             // Sends a request even if the partition is empty, so that a missing key index is reported.
             while !sink.is_full() {
                 let page = self.client.read_key(&self.topic, partition, key.as_bytes(), next, &self.options).await?;
+                // The offsets of a key have gaps, so they do not show that its first records are missing.
+                if page.start > next || (self.from == StartPosition::Start && next == bounds.start && next > 0) {
+                    eprintln!(
+                        "{}: {}/{partition} begins at offset {}: earlier records of this key are no longer kept, if there were any",
+                        program::name(),
+                        self.topic,
+                        page.start
+                    );
+                }
+
                 let wanted = page.records.partition_point(|record| record.offset < bounds.end);
                 sink.take(partition, &page.records[..wanted])?;
 
