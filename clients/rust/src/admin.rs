@@ -178,6 +178,8 @@ pub struct PartitionView {
     pub partition: u32,
     /// Node id of the leader. `None` if no node that answers knows a live leader.
     pub leader: Option<u64>,
+    /// The leader that a replica follows, if that node does not answer this client. It may be down, or only unreachable from here.
+    pub unconfirmed_leader: Option<u64>,
     /// Raft term of the replica that this status comes from.
     pub term: u64,
     /// Ids of the nodes with a replica.
@@ -720,6 +722,7 @@ fn merge_partitions(answers: &[v1::NodeStatusResponse]) -> Vec<PartitionView> {
             topic: status.topic.clone(),
             partition: status.partition,
             leader: if status.role == "leader" { Some(node) } else { status.leader.filter(answered) },
+            unconfirmed_leader: status.leader.filter(|leader| !answered(leader)),
             term: status.term,
             replicas: status.replicas.clone(),
             start_offset: status.start_offset,

@@ -39,6 +39,7 @@ fn leader_that_does_not_answer_is_not_reported() {
         [answer(2, partition("follower", Some(1), 4, 90)), answer(3, partition("follower", Some(1), 4, 95))];
     let cluster = merge(&followers);
     assert_eq!((cluster.partitions[0].leader, cluster.partitions[0].end_offset), (None, 95));
+    assert_eq!(cluster.partitions[0].unconfirmed_leader, Some(1));
     let dead = &cluster.nodes[0];
     assert_eq!((dead.id, dead.pid, dead.ready, dead.http.as_str()), (1, None, false, "h1"));
     assert!(!cluster.is_ready());

@@ -13,6 +13,7 @@ use crate::{
 use corduroy_client::{Admin, ClusterStatus, Error, NewTopic, PartitionView, Retention, TopicInfo};
 use corduroy_runtime::{program, status::Partition};
 use serde_json::json;
+use std::collections::BTreeSet;
 
 /// Manage topics.
 #[derive(Debug, clap::Args)]
@@ -249,7 +250,11 @@ fn topic_row(topic: &TopicInfo) -> Vec<String> {
 }
 
 async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -> Result<(), Failure> {
-    let cluster = admin.cluster().await?;
+    let mut cluster = admin.cluster().await?;
+    if let Some(warning) = show_unconfirmed_leaders(&mut cluster, name) {
+        eprintln!("warning: {warning}");
+    }
+
     let partitions: Vec<&PartitionView> = cluster.partitions.iter().filter(|p| p.topic == name).collect();
     let topic = match cluster.topics.into_iter().find(|topic| topic.name == name) {
         Some(topic) => topic,
@@ -277,6 +282,21 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
         }
         Format::Text => print_description(out, &topic, &partitions),
     }
+}
+
+/// Takes the word of followers for the leaders of a topic that this command cannot reach, as through one forwarded port. Returns a
+/// warning if there are such leaders.
+fn show_unconfirmed_leaders(cluster: &mut ClusterStatus, topic: &str) -> Option<String> {
+    let mut silent = BTreeSet::new();
+    for partition in cluster.partitions.iter_mut().filter(|partition| partition.topic == topic) {
+        silent.extend(partition.unconfirmed_leader);
+        partition.leader = partition.leader.or(partition.unconfirmed_leader);
+    }
+
+    let nodes = Vec::from_iter(silent.iter().map(|node| format!("node {node}"))).join(", ");
+    (!silent.is_empty()).then(|| {
+        format!("some leaders are down, or unreachable from here: {nodes}. Their partitions are shown as a follower last saw them")
+    })
 }
 
 fn print_description(out: &mut Output, topic: &TopicInfo, partitions: &[&PartitionView]) -> Result<(), Failure> {
@@ -335,4 +355,26 @@ fn summary(topic: &TopicInfo) -> String {
         count(topic.partitions, "partition"),
         count(topic.replication, "replica")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreachable_leader_is_shown_with_a_warning() {
+        let partition = |topic: &str, leader, unconfirmed_leader| PartitionView {
+            topic: topic.into(),
+            leader,
+            unconfirmed_leader,
+            ..PartitionView::default()
+        };
+        let partitions = vec![partition("a", Some(1), None), partition("b", None, Some(2)), partition("b", None, None)];
+        let mut cluster = ClusterStatus { partitions, ..ClusterStatus::default() };
+
+        assert_eq!(show_unconfirmed_leaders(&mut cluster, "a"), None);
+        let warning = show_unconfirmed_leaders(&mut cluster, "b").expect("node 2 does not answer");
+        assert!(warning.contains("unreachable from here: node 2."), "{warning}");
+        assert_eq!(Vec::from_iter(cluster.partitions.iter().map(|view| view.leader)), [Some(1), Some(2), None]);
+    }
 }
