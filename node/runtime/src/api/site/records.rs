@@ -8,7 +8,8 @@ use crate::{
             self, AddressedRecord, AppendFailure, CurrentHistory, CursorChange, CursorPath, History, RecordPosition,
         },
         http::{
-            Access, Call, Json, Limit, Path, Problem, Query, RawBody, Routes, delete, get, parse_json, post, put, time,
+            Access, BODY_TIMEOUT, Call, Json, Limit, MAX_BODY, Path, Problem, ProblemKind, Query, RawBody, Routes,
+            delete, get, parse_json, post, put, time,
         },
         reader::page::{Page, PageQuery},
         streams::{self, NewRecordJson, RecordJson},
@@ -16,7 +17,8 @@ use crate::{
     security::access::{NotSignedIn, Right},
 };
 use axum::{
-    http::StatusCode,
+    extract::{DefaultBodyLimit, Request},
+    http::{StatusCode, header},
     response::{IntoResponse as _, Response},
 };
 use corduroy_log::{AppendOptions, Expect, LogError, NewRecord, ProducerStamp, Timestamp};
@@ -28,6 +30,10 @@ use tokio::time::timeout;
 
 /// The longest wait of a read. Proxies usually give up after a minute.
 const MAX_WAIT_SECONDS: u64 = 50;
+/// The most bytes that JSON needs for one byte of a text: `\u0001`.
+const ESCAPED_BYTES: usize = 6;
+/// The most bytes that JSON needs around the texts of a record, which may have 65,535 headers.
+const FIELD_BYTES: usize = 2 << 20;
 /// Maximum number of cursors of a page. One more is read to find the next page.
 const MAX_CURSORS: u32 = 999;
 
@@ -153,6 +159,9 @@ fn parse_records(body: &[u8]) -> Result<Vec<AddressedRecord>, Problem> {
 
     match texts.map_err(|error| Problem::malformed("body", error.to_string()))? {
         texts if texts.is_empty() => Err(Problem::malformed("body", "expected at least one record")),
+        texts if texts.len() > 1 && body.len() > MAX_BODY => {
+            Err(Problem::new(ProblemKind::TOO_LARGE, "a body above 1 MiB can have only one record: split the request"))
+        }
         texts => texts.into_iter().enumerate().map(|(index, text)| parse_record(index, text)).collect(),
     }
 }
@@ -189,14 +198,30 @@ fn append_options(call: &Call, query: &AppendQuery) -> Result<AppendOptions, Pro
     Ok(AppendOptions { producer, expect })
 }
 
+/// The most bytes to read of the body of an append. Each record that can be read can be appended again, although its JSON may be much
+/// larger than the usual maximum. Such a request must announce its length.
+fn body_limit(request: &Request, record_bytes: u64) -> usize {
+    let largest = ESCAPED_BYTES * record_bytes as usize + FIELD_BYTES;
+    let announced = request.headers().get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    announced.filter(|length| (MAX_BODY..=largest).contains(length)).unwrap_or(MAX_BODY)
+}
+
 async fn append(
     call: Call,
     Path(topic): Path<String>,
     Query(query): Query<AppendQuery>,
-    RawBody(body): RawBody,
+    mut request: Request,
 ) -> Result<Json<Vec<RecordPosition>>, Problem> {
     let entrance = call.entrance();
     entrance.check_append(&topic)?;
+
+    // The sender's share of memory has counted only the usual maximum so far.
+    let limit = body_limit(&request, call.log()?.limits().record_bytes);
+    let take = || entrance.share().reserve(2 * (limit - MAX_BODY));
+    let _memory = (limit > MAX_BODY).then(|| take().ok_or(NotSignedIn::OverQuota)).transpose()?;
+    DefaultBodyLimit::max(limit).apply(&mut request);
+    let RawBody(body) = RawBody::read(request, BODY_TIMEOUT).await?;
+
     if call.principal().has_session() {
         // The sender is a person in the console, so the audit log records the append.
         call.begin_change().await?;
