@@ -155,6 +155,19 @@ impl Request {
         self
     }
 
+    /// As [`Request::at`], for a value in a place where other routes have one of the segments `fixed`, such as `/seats/{id}` beside
+    /// `/seats/free`. The request goes to the route with the parameter, also if the value equals such a segment.
+    pub fn at_beside(mut self, value: &str, fixed: &[&str]) -> Self {
+        if !fixed.contains(&value) {
+            return self.at(value);
+        }
+
+        // A node compares fixed segments as they are sent, and decodes only parameters.
+        self.path.push('/');
+        self.path.extend(value.bytes().map(|byte| format!("%{byte:02X}")));
+        self
+    }
+
     /// Appends a parameter to the query string, and escapes its value. `None` appends nothing.
     pub fn query(mut self, name: &str, value: Option<String>) -> Self {
         let Some(value) = value else { return self };
@@ -370,6 +383,8 @@ mod tests {
         let uri = |request: Request| request.uri().map_err(|failure| failure.code());
         assert_eq!(uri(Request::get("/a").at("17/A b+\u{e4}?").at(5)), Ok("/a/17%2FA%20b%2B%C3%A4%3F/5".into()));
         assert_eq!(uri(Request::get("/a").query("b", Some("c&d".into())).query("e", None)), Ok("/a?b=c%26d".into()));
+        let beside = |value| uri(Request::get("/a").at_beside(value, &["all"]));
+        assert_eq!([beside("all"), beside("al l")], [Ok("/a/%61%6C%6C".into()), Ok("/a/al%20l".into())]);
         for empty in [Request::get("/a").at(""), Request::post("/a").at("").at(5)] {
             assert_eq!(uri(empty), Err(exit::USAGE));
         }

@@ -66,7 +66,7 @@ impl From<Command> for Request {
                 .query("reason", reason)
                 .query("key", key)
                 .columns(&["id", "key", "reason", "blocked", "lastAt", "error"]),
-            Command::Show { id } => Request::get("/_corduroy/dead-letters").at(id),
+            Command::Show { id } => Request::get("/_corduroy/dead-letters").at_beside(&id, &["redrive"]),
             Command::Redrive { id: Some(id), .. } => {
                 Request::post("/_corduroy/dead-letters").at(id).at("redrive").check(check_redrive)
             }
@@ -75,7 +75,7 @@ impl From<Command> for Request {
                 Request::post("/_corduroy/dead-letters/redrive").body(body).check(check_redrive)
             }
             Command::Discard { id, reason, yes } => Request::post("/_corduroy/dead-letters")
-                .at(id)
+                .at_beside(&id, &["redrive"])
                 .confirm(discard_consequence, yes)
                 .at("discard")
                 .body(json!({ "reason": reason })),

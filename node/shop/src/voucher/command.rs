@@ -50,7 +50,7 @@ impl From<Command> for Request {
                 .query("customer", customer)
                 .query("order", order)
                 .query("redeemed", redeemed.map(|redeemed| redeemed.to_string())),
-            Command::Show { code } => Request::get("/vouchers").at(code),
+            Command::Show { code } => Request::get("/vouchers").at_beside(&code, &["latest"]),
             Command::Redeem { code, customer, order } => {
                 let body = json!({ "customerId": customer, "orderId": order });
                 Request::post("/vouchers").at(code).at("redeem").body(body)

@@ -77,6 +77,9 @@ fn shop_commands_create_pay_and_deliver_orders() {
     assert_eq!(up.json(&["stock", "show", item, "--format", "json"])["stock"], Value::from(47));
     assert!(up.refused(2, &["order", "place", user, "cup=many"]).contains("expected ITEM=3"));
     assert!(up.refused(2, &["order", "show", ""]).contains("an argument is empty"), "this would list all orders");
+    for line in [&["voucher", "show", "latest"][..], &["dead-letters", "show", "redrive"]] {
+        assert!(up.refused(1, line).contains("does not exist"), "{line:?} must not reach the route with that word");
+    }
     assert!(up.refused(2, &["account", "show", "no id/?"]).contains("(malformed)"));
 
     // A paused node does not use up the whole timeout: the command asks the next node.
