@@ -92,6 +92,8 @@ pub struct Request {
     hint: Option<Hint>,
     /// Empty: all fields, in alphabetical order.
     columns: &'static [&'static str],
+    /// Changes a response before it is printed as text.
+    for_people: fn(Value) -> Value,
     confirmation: Option<Confirmation>,
     /// Finds an error in a response whose status is a success.
     check: fn(&Value) -> Result<(), Failure>,
@@ -123,6 +125,7 @@ impl Request {
             body: None,
             hint: None,
             columns: &[],
+            for_people: |body| body,
             confirmation: None,
             check: |_| Ok(()),
             is_at_most_once: false,
@@ -191,6 +194,11 @@ impl Request {
         Request { columns, ..self }
     }
 
+    /// Changes the response before it is printed as text, for example to show cents as amounts. JSON is printed as it is.
+    pub fn for_people(self, for_people: fn(Value) -> Value) -> Self {
+        Request { for_people, ..self }
+    }
+
     /// Shows what the request destroys and asks before it is sent, unless the user has given `--yes`.
     /// `consequence` gets the response to a `GET` of the path so far.
     pub fn confirm(self, consequence: fn(&Value) -> String, yes: bool) -> Self {
@@ -242,10 +250,10 @@ pub(super) fn run(
             // Success without a body.
             Format::Text if response.body.is_null() && response.status == 202 => out.line("accepted")?,
             Format::Text if response.body.is_null() => out.line("done")?,
-            Format::Text if !request.columns.is_empty() && is_table(&response.body) => {
-                out.line(&table(request.columns, &response.body))?
-            }
-            Format::Text => out.line(&text(&response.body))?,
+            Format::Text => match (request.for_people)(response.body.clone()) {
+                body if !request.columns.is_empty() && is_table(&body) => out.line(&table(request.columns, &body))?,
+                body => out.line(&text(&body))?,
+            },
         }
         out.flush()?;
 

@@ -43,6 +43,7 @@ mod routes;
 mod dates;
 mod ids;
 mod money;
+mod terminal;
 
 pub mod config;
 mod demo;

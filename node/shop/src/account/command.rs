@@ -1,4 +1,5 @@
 //! `shop account`: customer accounts of the demo shop, and their history.
+use crate::terminal;
 use corduroy::cli::Request;
 
 /// Show customer accounts and their history.
@@ -27,7 +28,7 @@ pub(crate) enum Command {
 impl From<Command> for Request {
     fn from(command: Command) -> Self {
         match command {
-            Command::Show { customer } => Request::get("/accounts").at(customer),
+            Command::Show { customer } => Request::get("/accounts").at(customer).for_people(terminal::restyle),
             Command::Events { customer, after } => {
                 Request::get("/accounts").at(customer).at("events").query("after", after.map(|seq| seq.to_string()))
             }

@@ -1,4 +1,5 @@
 //! `shop order`: orders of the demo shop.
+use crate::terminal;
 use clap::builder::PossibleValue;
 use corduroy::cli::Request;
 use serde_json::{Value, json};
@@ -89,7 +90,7 @@ fn parse_item(text: &str) -> Result<Value, String> {
 
 impl From<Command> for Request {
     fn from(command: Command) -> Self {
-        match command {
+        let request = match command {
             Command::Create { value, customer } => {
                 Request::post("/orders/value").body(json!({ "netTotal": value, "customerId": customer }))
             }
@@ -106,6 +107,7 @@ impl From<Command> for Request {
                 Request::get("/orders").query("customer", customer).query("status", status)
             }
             Command::Show { order } => Request::get("/orders/detail").at(order),
-        }
+        };
+        request.for_people(terminal::restyle)
     }
 }

@@ -30,12 +30,12 @@ fn shop_commands_create_pay_and_deliver_orders() {
     let user = up.json(&["payment", "create-user", "--idempotency-key", "a-user", "--format", "json"]);
     assert_eq!(up.json(&["payment", "create-user", "--idempotency-key", "a-user", "--format", "json"]), user);
     let user = user["user_id"].as_str().expect("an id");
-    up.ok(&["payment", "add-funds", user, "15"]);
-    let error = up.refused(1, &["payment", "pay", user, "16"]);
+    up.ok(&["payment", "add-funds", user, "0.15"]);
+    let error = up.refused(1, &["payment", "pay", user, "0.16"]);
     assert!(error.contains("(out-of-credit)"), "{error}");
     assert_eq!(up.json(&["payment", "show", user, "--format", "json"])["credit"], Value::from(15));
 
-    let item = up.json(&["stock", "create", "5", "--format", "json"]);
+    let item = up.json(&["stock", "create", "0.05", "--format", "json"]);
     let item = item["item_id"].as_str().expect("an id");
     let shows = |args: &[&str], row: [&str; 2]| up.ok(args).lines().any(|line| line.split_whitespace().eq(row));
     assert!(shows(&["stock", "add", item, "50"], ["stock", "50"]));
@@ -66,7 +66,7 @@ fn shop_commands_create_pay_and_deliver_orders() {
     let (order, another) = (place_order("3"), place_order("1"));
     let total = |order: &str| up.json(&["order", "show", order, "--format", "json"])["total"].clone();
     assert_eq!(total(&order), Value::Null, "the checkout looks up the prices");
-    assert!(shows(&["order", "checkout", &order], ["paid", "true"]));
+    assert!(shows(&["order", "checkout", &order], ["totalCost", "0.15"]));
     assert_eq!(total(&order), "0.15");
     assert!(up.ok(&["order", "list", "--status", "placed"]).contains(&order));
     assert!(up.refused(1, &["order", "checkout", &another]).contains("(out-of-credit)"));

@@ -234,8 +234,8 @@ struct Shop {
 impl Shop {
     fn create(hosts: &Hosts) -> Self {
         let user = hosts.text("payment create-user", "user_id");
-        let item = hosts.text("stock create 500", "item_id");
-        hosts.run(&format!("payment add-funds {user} 20000"));
+        let item = hosts.text("stock create 5.00", "item_id");
+        hosts.run(&format!("payment add-funds {user} 200.00"));
         hosts.run(&format!("stock add {item} 10"));
         Shop { user, item }
     }
