@@ -1,7 +1,7 @@
 //! `App`, the builder of a user's program: it collects services, HTTP routes and subcommands, and runs the command line.
 use crate::{
     cli::{self, Failure, Format},
-    commands::{self, Subcommand},
+    commands::{self, Subcommand, up::Suggestion},
 };
 use corduroy_runtime::{
     Builder, Node, NodeHandle, StartError,
@@ -42,6 +42,7 @@ pub struct App {
     pub(crate) version: &'static str,
     pub(crate) about: Option<&'static str>,
     pub(crate) commands: Vec<Subcommand>,
+    pub(crate) suggestions: Vec<Suggestion>,
     steps: Vec<Step>,
 }
 
@@ -67,7 +68,14 @@ impl From<App> for Builder {
 impl App {
     /// Creates a program without services. `name` is the name of its binary, which help texts and hints use.
     pub fn new(name: &'static str) -> Self {
-        App { name, version: env!("CARGO_PKG_VERSION"), about: None, commands: commands::builtin(), steps: Vec::new() }
+        App {
+            name,
+            version: env!("CARGO_PKG_VERSION"),
+            about: None,
+            commands: commands::builtin(),
+            suggestions: Vec::new(),
+            steps: Vec::new(),
+        }
     }
 
     /// Sets the version of the program, such as `env!("CARGO_PKG_VERSION")`. Default: the version of Corduroy.
@@ -178,6 +186,22 @@ impl App {
         run: impl Fn(A, Option<Format>) -> Result<(), Failure> + 'static,
     ) -> Self {
         self.commands.push(Subcommand::new(group, name, move |args, _, format| run(args, format)));
+        self
+    }
+
+    /// Adds shell commands that `up` suggests when its cluster is ready, under a title. A program without any gets some for the log, and
+    /// so does a cluster whose nodes run only some services.
+    ///
+    /// `{program}` in a command stands for the program as it was typed, and `{pid}` for the process of a node. A suggestion with `{pid}`
+    /// is left out if the cluster has fewer than three nodes. The commands need no flags to find the cluster.
+    ///
+    /// ```
+    /// let app = corduroy::App::new("tickets")
+    ///     .suggest("Book a seat", &["{program} book 17", "{program} why 17"])
+    ///     .suggest("Kill a node, and book another one", &["kill -9 {pid}", "{program} book 18"]);
+    /// ```
+    pub fn suggest(mut self, title: &str, commands: &[&str]) -> Self {
+        self.suggestions.push(Suggestion::new(title, commands));
         self
     }
 

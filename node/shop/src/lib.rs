@@ -70,7 +70,23 @@ use voucher::rules::Voucher;
 
 /// The program `shop`.
 pub fn app() -> App {
-    App::new("shop").about("A demo shop whose services run on a replicated event log.").plugin(Shop::default())
+    let checkout = [
+        "U=$({program} payment create-user | awk '{print $2}') && {program} payment add-funds $U 200.00",
+        "I=$({program} stock create 50.00 | awk '{print $2}') && {program} stock add $I 10",
+        "O=$({program} order place $U $I=3 | awk '/orderRef/ {print $2}') && {program} order checkout $O",
+    ];
+    let kill = [
+        "kill -9 {pid}",
+        "O=$({program} order place $U $I=1 | awk '/orderRef/ {print $2}') && {program} order checkout $O",
+        "{program} status",
+    ];
+
+    App::new("shop")
+        .about("A demo shop whose services run on a replicated event log.")
+        .plugin(Shop::default())
+        .suggest("Check out an order. That charges the user and takes the items from stock, or does neither", &checkout)
+        .suggest("See its steps in all services", &["{program} why $O"])
+        .suggest("Kill a node. The next checkout works all the same", &kill)
 }
 
 /// Adds the shop to a program: its services, routes, pages and commands, and webhooks.

@@ -1,5 +1,5 @@
 //! Runs commands on a cluster, and normalizes their output.
-use crate::harness::{PORTS, Up};
+use crate::harness::{PORTS, Up, isolated_command};
 use rustix::{
     fs::{Mode, OFlags, open},
     process::Pid,
@@ -89,6 +89,18 @@ impl Up {
     pub fn json(&self, arguments: &[&str]) -> Value {
         let output = expect(self.command(arguments).output().expect("it runs"), 0, arguments);
         serde_json::from_slice(&output.stdout).expect("JSON")
+    }
+
+    /// Pastes the commands that `up` has suggested into one shell, which knows nothing else of the cluster. Returns their standard output.
+    /// All must succeed, except the last one: that is `status`, after a node was killed.
+    pub fn follow_suggestions(&self) -> String {
+        let suggestions = self.ready["suggestions"].as_array().expect("a list");
+        let commands = suggestions.iter().flat_map(|suggestion| suggestion["commands"].as_array().expect("a list"));
+        let commands = Vec::from_iter(commands.map(|command| command.as_str().expect("a text")));
+        let script = format!("set -o pipefail\n{} || true", commands.join(" || exit\n"));
+
+        let output = isolated_command("bash").args(["-c", &script]).output().expect("it runs");
+        String::from_utf8(expect(output, 0, &commands).stdout).expect("UTF-8")
     }
 
     /// Normalized standard error of `corduroy up` so far.

@@ -252,6 +252,9 @@ fn read_finds_records_by_key_and_time_and_explains_errors() {
     ] {
         assert!(metrics.contains(line), "no {line} in {metrics}");
     }
+
+    let printed = up.follow_suggestions();
+    assert!(printed.contains(r#""value":"10000""#) && printed.contains("node 3 does not answer"), "{printed}");
 }
 
 #[test]

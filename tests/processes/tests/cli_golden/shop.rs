@@ -87,6 +87,12 @@ fn shop_commands_create_pay_and_deliver_orders() {
     let found = up.command(&["stock", "show", item, "--timeout", "9s"]).output().expect("it runs");
     kill_process(pid(up.pid(1)), Signal::CONT).expect("it runs");
     assert!(found.status.success(), "{}", String::from_utf8_lossy(&found.stderr));
+
+    // Both checkouts, the steps of the first one, and the status.
+    let printed = up.follow_suggestions();
+    for part in ["150.00", "OrderConfirmed", " 50.00", "node 3 does not answer"] {
+        assert!(printed.contains(part), "no {part} in {printed}");
+    }
 }
 
 fn deletions_look_up_their_object_and_ask(up: &Up) {

@@ -10,7 +10,10 @@ use super::{
 use crate::{exit::Failure, http_client::HttpClient, output::confirm};
 use corduroy_client::{Admin, Credentials};
 use corduroy_log::world::DiskLock;
-use corduroy_runtime::program;
+use corduroy_runtime::{
+    config::{ADMIN_PORT, GRPC_PORT, HTTP_PORT},
+    program,
+};
 use corduroy_tls::{Addresses, ClusterKey};
 use std::{
     ffi::OsString,
@@ -243,28 +246,32 @@ impl Layout {
         arguments
     }
 
-    /// The flags that example commands need to connect to this cluster, each after a space. `found`: the credentials file that commands
-    /// use by default, which may be for another cluster. `flag` is the flag for the addresses, `base` their default base port, and `of`
-    /// gives the address of a node.
-    pub(super) fn flags(&self, found: Option<&Path>, flag: &str, base: u16, of: impl Fn(&Member) -> String) -> String {
+    /// The environment variables that commands need to find this cluster, as assignments for a shell. `found`: the credentials file
+    /// that commands use by default, which may be for another cluster.
+    pub(super) fn variables(&self, found: Option<&Path>) -> Vec<String> {
         let own = self.key.as_ref().map(|_| self.credentials_file());
-        let credentials = match own.as_deref() {
-            own if own == found => String::new(),
-            Some(file) => format!(" --credentials {}", file.display()),
-            None => " --credentials none".to_owned(),
-        };
-
-        let is_found = |member: &Member| match folder::addresses_in(Path::new(super::DIR)) {
-            Some(here) => [here.grpc, here.admin].concat().contains(&of(member)),
-            None => member.id <= 3 && of(member) == address(base + member.id as u16),
-        };
+        let mut variables = Vec::new();
+        if own.as_deref() != found {
+            let file = own.as_ref().map_or("none".into(), |file| program::shell_word(&file.to_string_lossy()));
+            variables.push(format!("CORDUROY_CREDENTIALS={file}"));
+        }
         // Credentials contain the addresses.
-        if own.is_some() || self.members.first().is_some_and(is_found) {
-            return credentials;
+        if own.is_some() {
+            return variables;
         }
 
-        let addresses: Vec<String> = self.members.iter().map(of).collect();
-        format!("{credentials} {flag} {}", addresses.join(","))
+        let usual = |base: u16| Vec::from_iter((1..=3).map(|id| address(base + id)));
+        let usual = || Addresses { http: usual(HTTP_PORT), grpc: usual(GRPC_PORT), admin: usual(ADMIN_PORT) };
+        let known = folder::addresses_in(Path::new(super::DIR)).unwrap_or_else(usual);
+        let Addresses { http, grpc, admin } = self.addresses();
+        for (name, actual, known) in
+            [("HTTP", http, known.http), ("GRPC", grpc, known.grpc), ("ADMIN", admin, known.admin)]
+        {
+            if !actual.first().is_some_and(|first| known.contains(first)) {
+                variables.push(format!("CORDUROY_{name}={}", actual.join(",")));
+            }
+        }
+        variables
     }
 
     /// Writes `cluster.toml`, and the configurations of the nodes that join. `settings`: those that its user has added.

@@ -220,18 +220,17 @@ fn cluster_has_the_id_of_its_key() {
 
 /// Printed commands must not reach another cluster, whose credentials are used by default.
 #[test]
-fn printed_flags_lead_to_this_cluster() {
+fn printed_variables_lead_to_this_cluster() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let other = Some(Path::new("other.cred"));
     let layout = |secure| Layout::single(dir.path().to_owned(), secure);
     let (open, secure) = (layout(false), layout(true));
-    let flags = |layout: &Layout, found| layout.flags(found, "--grpc", 7000, Member::grpc);
-    let address = format!(" --grpc {}", open.members[0].grpc());
-    assert_eq!(flags(&open, None), address);
-    assert_eq!(flags(&open, other), format!(" --credentials none{address}"));
+    let addresses = open.variables(None);
+    assert!(addresses.contains(&format!("CORDUROY_GRPC={}", open.members[0].grpc())), "{addresses:?}");
+    assert_eq!(open.variables(other), [vec!["CORDUROY_CREDENTIALS=none".to_owned()], addresses].concat());
     let own = secure.credentials_file();
-    assert_eq!(flags(&secure, Some(&own)), "");
-    assert_eq!(flags(&secure, other), format!(" --credentials {}", own.display()));
+    assert_eq!(secure.variables(Some(&own)), [""; 0]);
+    assert_eq!(secure.variables(other), [format!("CORDUROY_CREDENTIALS={}", own.display())]);
 }
 
 #[test]

@@ -14,13 +14,16 @@ pub(crate) mod child;
 mod folder;
 mod layout;
 mod nodes;
+mod suggestions;
 pub(crate) mod wait;
 
 pub(crate) use folder::addresses_in;
+pub(crate) use suggestions::Suggestion;
 
 use self::{
     child::{Children, NodeExit},
     layout::{Layout, Member},
+    suggestions::RunningCluster,
 };
 use crate::{
     App,
@@ -31,10 +34,7 @@ use crate::{
     output::{Format, Output},
 };
 use corduroy_client::Credentials;
-use corduroy_runtime::{
-    config::{ADMIN_PORT, GRPC_PORT},
-    program,
-};
+use corduroy_runtime::program;
 use serde_json::{Value, json};
 use std::{
     collections::VecDeque,
@@ -85,7 +85,8 @@ Settings of all nodes, such as [limits], can be added at the end of DATA/cluster
 With --secure, DATA/cluster.key is the cluster key, and DATA/me.cred has your credentials. Commands in the same directory find them. A node that \
 is started by hand needs --cluster-key DATA/cluster.key instead of --insecure-dev.
 
-JSON: one object when the cluster is ready, {\"cluster\",\"credentials\",\"nodes\":[{\"id\",\"pid\",\"http\",\"grpc\",\"peer\",\"admin\",\"kafka\",\"data\",\"log\"}]}. \
+JSON: one object when the cluster is ready, {\"cluster\",\"credentials\",\"nodes\":[{\"id\",\"pid\",\"http\",\"grpc\",\"peer\",\"admin\",\"kafka\",\"data\",\"log\"}],\
+\"suggestions\":[{\"title\",\"commands\"}]}. \
 credentials is a file, or null without --secure.")]
 pub(super) struct Args {
     /// Number of nodes. If the cluster has fewer, new ones join it. Default: as many as it has, or 3.
@@ -154,7 +155,7 @@ pub(super) fn run(args: Args, app: &App, format: Option<Format>) -> Result<(), F
     block_on(async move {
         let signals = Signals::listen()?;
         let mut children = Children::spawn(&layout)?;
-        let outcome = run_cluster(&layout, &mut children, signals, format).await;
+        let outcome = run_cluster(&layout, &mut children, signals, &app.suggestions, format).await;
         children.kill().await;
         outcome
     })
@@ -166,6 +167,7 @@ async fn run_cluster(
     layout: &Layout,
     children: &mut Children,
     mut signals: Signals,
+    own: &[Suggestion],
     format: Format,
 ) -> Result<(), Failure> {
     if format == Format::Text {
@@ -183,7 +185,7 @@ async fn run_cluster(
         tokio::select! {
             () = &mut ready, if !is_ready => {
                 is_ready = true;
-                announce(layout, children, format).await?;
+                announce(layout, children, own, format).await?;
             }
             () = sleep(JOIN_INTERVAL), if !newcomers.is_empty() => {
                 // One after the other, so that the order of their ids is that of their directories.
@@ -244,26 +246,28 @@ fn handle_exit(layout: &Layout, children: &Children, node_exit: &NodeExit, is_re
     Ok(())
 }
 
-/// Prints the process id, addresses and files of each node. Creates credentials for a cluster with `--secure`.
-async fn announce(layout: &Layout, children: &Children, format: Format) -> Result<(), Failure> {
+/// Prints the process id, addresses and files of each node, and commands to try. Creates credentials for a cluster with `--secure`.
+/// `own`: the suggestions of the program.
+async fn announce(layout: &Layout, children: &Children, own: &[Suggestion], format: Format) -> Result<(), Failure> {
     let credentials = match layout.key_file() {
         Some(_) => Some(own_credentials(layout).await?),
         None => None,
     };
+    let suggestions = suggest(layout, children, own);
 
     let mut out = Output::new();
     match format {
         Format::Json => {
             let nodes: Vec<_> = layout.members.iter().map(|member| node_json(layout, children, member)).collect();
             let credentials = credentials.map(|_| layout.credentials_file().display().to_string());
-            out.json(&json!({ "cluster": layout.cluster, "credentials": credentials, "nodes": nodes }))?;
+            out.json(&json!({ "cluster": layout.cluster, "credentials": credentials, "nodes": nodes, "suggestions": suggestions }))?;
         }
         Format::Text => {
             out.line(&wait::nodes_table(layout, |member| children.pid(member.id)))?;
             out.line("")?;
             print_links(&mut out, layout, credentials.as_ref()).await?;
             out.line("")?;
-            print_examples(&mut out, layout, children)?;
+            print_suggestions(&mut out, &suggestions)?;
             out.line("")?;
             out.line("Press Ctrl-C to stop the cluster. Its data is kept.")?;
         }
@@ -291,28 +295,33 @@ async fn print_links(out: &mut Output, layout: &Layout, credentials: Option<&Cre
     Ok(())
 }
 
-/// Prints commands to try, with the flags that they need for this cluster.
-fn print_examples(out: &mut Output, layout: &Layout, children: &Children) -> Result<(), Failure> {
-    let found = default_credentials();
-    let grpc = layout.flags(found.as_deref(), "--grpc", GRPC_PORT, Member::grpc);
-    let admin = layout.flags(found.as_deref(), "--admin", ADMIN_PORT, Member::admin);
-    let me = program_name();
-    let first = &layout.members[0];
-
-    out.line("Try in another terminal:")?;
-    out.line(&format!("  {me} topics create orders --partitions 4{admin}"))?;
-    out.line(&format!("  seq 100000 | {me} append orders{grpc} | tail -1"))?;
-    out.line(&format!(
-        "  kill -9 {}; {me} read orders --from -3{grpc}; {me} status{admin}",
-        children.pid(first.id).unwrap_or(0)
-    ))?;
+/// The commands to try on this cluster.
+fn suggest(layout: &Layout, children: &Children, own: &[Suggestion]) -> Vec<Suggestion> {
+    let pids = Vec::from_iter(layout.members.iter().filter_map(|member| children.pid(member.id)));
+    let cluster = RunningCluster {
+        program: program_name(),
+        variables: layout.variables(default_credentials().as_deref()),
+        runs_all_services: layout.members.iter().all(|member| member.services.is_none()),
+        // The last node, because the links lead to the first one.
+        spare_pid: pids.last().copied().filter(|_| pids.len() >= 3),
+    };
+    let mut suggestions = suggestions::for_cluster(own, &cluster);
 
     if layout.key_file().is_some() {
         // The token goes through a pipe, because other users of this machine can see the arguments of curl.
-        let file = layout.credentials_file();
-        let http = first.http();
-        let header = format!("sed -n 's/^token:/Authorization: Bearer/p' '{}'", file.display());
-        out.line(&format!("  {header} | curl -H @- http://{http}/_corduroy/cluster"))?;
+        let file = program::shell_word(&layout.credentials_file().to_string_lossy());
+        let header = format!("sed -n 's/^token:/Authorization: Bearer/p' {file}");
+        let request = format!("{header} | curl -H @- http://{}/_corduroy/cluster", layout.members[0].http());
+        suggestions.push(Suggestion::new("Send your token over HTTP", &[&request]));
+    }
+    suggestions
+}
+
+fn print_suggestions(out: &mut Output, suggestions: &[Suggestion]) -> Result<(), Failure> {
+    out.line("Try this in another terminal, in the same directory.")?;
+    for Suggestion { title, commands } in suggestions {
+        out.line(&format!("\n{title}:"))?;
+        commands.iter().try_for_each(|command| out.line(&format!("  {command}")))?;
     }
     Ok(())
 }
