@@ -21,9 +21,9 @@ use serde_json::{Value, json};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  corduroy cursors list orders
-  corduroy cursors set orders/0 mailer 0       process all records again
-  corduroy cursors delete orders/0 mailer
+  corduroy cursors list clicks
+  corduroy cursors set clicks/0 mailer 0       process all records again
+  corduroy cursors delete clicks/0 mailer
 
 JSON of a cursor: {\"partition\",\"name\",\"offset\",\"lag\",\"missed\",\"fence\",\"time\",\"metadata\"}. lag counts the records that its consumer \
 can still read, and missed those that were deleted before it read them. metadata is a text of its last commit.")]
@@ -38,12 +38,12 @@ pub(super) struct Args {
 enum Command {
     /// List the cursors of a topic or partition.
     List {
-        /// Topic or partition, such as orders or orders/3.
+        /// Topic or partition, such as clicks or clicks/3.
         target: Target,
     },
     /// Set a consumer's offset. Creates the cursor if needed.
     Set {
-        /// Partition, such as orders/3.
+        /// Partition, such as clicks/3.
         target: Target,
         /// Name of the consumer.
         name: String,
@@ -52,7 +52,7 @@ enum Command {
     },
     /// Delete a cursor.
     Delete {
-        /// Partition, such as orders/3.
+        /// Partition, such as clicks/3.
         target: Target,
         /// Name of the consumer.
         name: String,

@@ -20,7 +20,7 @@ use std::path::PathBuf;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  corduroy dump --data .corduroy/node-2 orders/0
+  corduroy dump --data .corduroy/node-2 clicks/0
   corduroy dump --data .corduroy/node-2 _cluster/0 | wc -l
 
 The output is that of `corduroy read`. The directory of a running node is locked: use `corduroy read --node N --consistency stale` instead.")]
@@ -28,7 +28,7 @@ pub(super) struct Args {
     /// Data directory of one node.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Partition, such as orders/0.
+    /// Partition, such as clicks/0.
     #[arg(value_name = "TOPIC/P")]
     target: Target,
     /// Print entries that are not known to be committed, too.

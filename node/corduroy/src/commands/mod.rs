@@ -58,9 +58,9 @@ const SHELL: &str = "Shell";
 #[command(after_help = "\
 Examples:
   corduroy up                                     start three nodes on this machine, until Ctrl-C
-  corduroy topics create orders --partitions 4
-  seq 1000 | corduroy append orders               append one record per line
-  corduroy read orders --follow
+  corduroy topics create clicks --partitions 4
+  seq 1000 | corduroy append clicks               append one record per line
+  corduroy read clicks --follow                   print all records, and then new ones
 
 `corduroy help COMMAND` explains a command, `corduroy help exit-codes` lists the exit codes. The flags of a connection and those of `corduroy node` \
 can be set by environment variables: --http by CORDUROY_HTTP.")]

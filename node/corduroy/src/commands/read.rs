@@ -35,20 +35,20 @@ struct Batch {
 /// Print the records of a topic or partition.
 ///
 /// Without --follow the partitions are printed one after the other, up to the end that each has when the command starts. With --follow
-/// records of all partitions are printed as they arrive, those of each partition in order.
+/// the old records of all partitions are printed, and then new ones as they arrive, those of each partition in order. Add --from end for only the new ones.
 ///
 /// A partition that is down does not stop the others. Without --follow the command fails after it has printed them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  corduroy read orders                     all records
-  corduroy read orders/2 --from -10        the last ten records of partition 2
-  corduroy read orders --from end --follow new records, until Ctrl-C
-  corduroy read orders --from @-5m         records of the last five minutes
-  corduroy read orders --from @2026-11-27T10:00:00Z
-  corduroy read orders --key customer-7    records with this key; the topic needs a key index
-  corduroy read orders --group mailer      share the partitions with other such readers
-  corduroy read orders/2 --node 3 --consistency stale
+  corduroy read clicks                     all records
+  corduroy read clicks/2 --from -10        the last ten records of partition 2
+  corduroy read clicks --from end --follow new records, until Ctrl-C
+  corduroy read clicks --from @-5m         records of the last five minutes
+  corduroy read clicks --from @2026-11-27T10:00:00Z
+  corduroy read clicks --key customer-7    records with this key; the topic needs a key index
+  corduroy read clicks --group mailer      share the partitions with other such readers
+  corduroy read clicks/2 --node 3 --consistency stale
 
 JSON (the default): {\"partition\",\"offset\",\"time\",\"key\",\"value\",\"headers\"} per record. time is RFC 3339 in UTC with \
 microseconds. key is null if there is none. Bytes that are not UTF-8 are printed as \"keyBase64\" and \"valueBase64\" instead of \
@@ -60,7 +60,7 @@ Text: partition, offset, time, key and value, with tabs between them. A missing 
 printed as \\u001b and the like, so that records cannot change the display. To get them unchanged, redirect the output to \
 a file or a pipe (`| cat`).")]
 pub(super) struct Args {
-    /// Topic or partition, such as orders or orders/3.
+    /// Topic or partition, such as clicks or clicks/3.
     #[arg(value_name = "TOPIC[/P]")]
     target: Target,
     /// Start position: start, end, an offset, -N for the last N records of each partition, or @TIME for records since a time
@@ -70,7 +70,7 @@ pub(super) struct Args {
     /// Only records with this key. The topic must have a key index.
     #[arg(long, value_name = "K", conflicts_with = "follow")]
     key: Option<String>,
-    /// Continue with new records, until Ctrl-C.
+    /// After the records that are there, print new ones until Ctrl-C.
     #[arg(long)]
     follow: bool,
     /// Follow the topic as a member of this consumer group, and commit the printed records. --from applies where it has no offset yet.

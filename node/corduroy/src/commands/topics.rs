@@ -19,13 +19,13 @@ use std::collections::BTreeSet;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  corduroy topics create orders --partitions 4
+  corduroy topics create clicks --partitions 4
   corduroy topics create accounts --key-index
   corduroy topics list
-  corduroy topics describe orders --format json
-  corduroy topics alter orders --replication 5
+  corduroy topics describe clicks --format json
+  corduroy topics alter clicks --replication 5
   corduroy topics alter clicks --retain 7d,50GB
-  corduroy topics delete orders
+  corduroy topics delete clicks
 
 JSON of `list`: [{\"name\",\"partitions\",\"replication\",\"keyIndex\",\"service\",\"retainSeconds\",\"retainBytes\"}]. \
 `create` and `alter` print one such object. `describe` prints one whose \"partitions\" are as in `corduroy status`, with \
@@ -232,7 +232,7 @@ async fn list(out: &mut Output, admin: &Admin, format: Format) -> Result<(), Fai
     match format {
         Format::Json => out.json(&topics.iter().map(topic_json).collect::<Vec<_>>()),
         Format::Text if topics.is_empty() => {
-            out.hint("no topics yet; try `corduroy topics create orders --partitions 4`")
+            out.hint("no topics yet; try `corduroy topics create clicks --partitions 4`")
         }
         Format::Text => {
             out.line(&table(&["topic", "partitions", "replication", "retention"], topics.iter().map(topic_row)))

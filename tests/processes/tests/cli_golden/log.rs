@@ -260,7 +260,7 @@ fn read_finds_records_by_key_and_time_and_explains_errors() {
 #[test]
 fn topics_are_created_listed_described_and_deleted() {
     let up = Up::start();
-    assert_eq!(up.ok(&["topics", "list"]), "no topics yet; try `corduroy topics create orders --partitions 4`\n");
+    assert_eq!(up.ok(&["topics", "list"]), "no topics yet; try `corduroy topics create clicks --partitions 4`\n");
     let created = up.ok(&["topics", "create", "orders", "--partitions", "2", "--format", "json"]);
     assert_eq!(
         created,

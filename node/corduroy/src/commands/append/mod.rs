@@ -44,10 +44,10 @@ const MAX_RANGES: usize = 20;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  seq 1000 | corduroy append orders
-  corduroy append orders --partition 2 --file events.jsonl
-  echo 'placed' | corduroy append orders --key customer-7
-  corduroy read orders | corduroy append copies --input json --keep-partitions --keep-times
+  seq 1000 | corduroy append clicks
+  corduroy append clicks --partition 2 --file events.jsonl
+  echo 'opened' | corduroy append clicks --key customer-7
+  corduroy read clicks | corduroy append copies --input json --keep-partitions --keep-times
 
 --input json takes records as `corduroy read` and `corduroy dump` print them: {\"key\",\"value\",\"headers\"} per \
 line. Only the value is required; offset is ignored, and so are partition and time without --keep-partitions and --keep-times. An invalid line ends the append: only the \
