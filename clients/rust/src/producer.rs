@@ -141,7 +141,7 @@ impl ProducerBuilder {
     }
 
     /// Maximum number of records per request. A single [`Producer::send_batch`] can exceed it. Default: no limit except
-    /// 512 KiB per request.
+    /// 512 KiB per request, or `limits.batch` if that is lower.
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]

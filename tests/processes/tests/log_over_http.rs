@@ -157,6 +157,29 @@ async fn http_and_grpc_keep_keys_together_and_notice_a_new_topic() {
     }
     let cursors = client.cursors("t", 0, &ReadOptions::default()).await.unwrap();
     assert!(cursors.iter().all(|(_, cursor)| cursor.offset == 0), "{cursors:?}");
+
+    large_record_that_was_read_can_be_appended_again(&cluster).await;
+}
+
+/// Needs the empty partition `t/1`.
+async fn large_record_that_was_read_can_be_appended_again(cluster: &Cluster) {
+    let client = cluster.client().await;
+    let append = |body: &str| http_request(cluster.nodes[0].ports.http, "POST /_corduroy/topics/t/records", &[], body);
+
+    // JSON needs two bytes for each quotation mark, and six for each control character.
+    for (offset, value) in [(0, vec![b'"'; 600_000]), (2, vec![1; 1 << 20])] {
+        client.append("t", Some(1), vec![NewRecord::new(value.clone())]).await.unwrap();
+        let path = format!("/_corduroy/topics/t/partitions/1/records?from={offset}");
+        let record = HttpClient::of(cluster).get(0, &path).await.body["records"][0].to_string();
+
+        let (status, answer) = append(&record).unwrap();
+        assert_eq!(status, 200, "{answer}");
+        let copy = client.read("t", 1, offset + 1, &ReadOptions::default()).await.unwrap();
+        assert!(copy.records[0].value == value);
+
+        let (status, answer) = append(&format!("{record}\n{{\"value\":\"x\"}}")).unwrap();
+        assert!(status == 413 && answer.contains("only one record"), "{status} {answer}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
