@@ -26,7 +26,7 @@ pub enum LogError {
     Busy {
         /// `topic/partition`.
         partition: String,
-        /// Whether the limit of the partition or of the node is reached.
+        /// Which limit is reached.
         scope: Scope,
         /// Bytes accepted but not yet committed.
         in_flight: u64,
@@ -269,6 +269,8 @@ pub enum Scope {
     Partition,
     /// All partitions of the node together.
     Node,
+    /// The part of those that one client may use. The log has no such limit, but the ports of a node do.
+    Client,
 }
 
 impl fmt::Display for Scope {
@@ -276,6 +278,7 @@ impl fmt::Display for Scope {
         f.write_str(match self {
             Scope::Partition => "the partition",
             Scope::Node => "all partitions of the leader's node",
+            Scope::Client => "the share of this client",
         })
     }
 }

@@ -258,10 +258,12 @@ async fn submit_batch(
         LogError::OutOfSequence { .. } if !is_repeated => refuse_early_batch(),
         error => Error::from(error),
     };
+    let time_left = deadline.saturating_duration_since(Instant::now());
+    let place = cx.session.entrance().begin_append(topic, request.index, &records, time_left).await?;
     loop {
         // The right may have ended while the batch waited.
         check_append(cx, topic)?;
-        match partition.submit_with(&records, &options) {
+        match place.submit(&partition, &records, &options) {
             // Retry here: after an error, a producer that is not idempotent would resend this batch behind later ones.
             Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline => sleep(retry_after).await,
             ack => return Ok(Box::pin(ack?.map_ok(move |ack| Appended { ack, has_log_time }).map_err(translate))),

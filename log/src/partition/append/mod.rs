@@ -38,7 +38,7 @@ use bytes::Bytes;
 use corduroy_proto::{Ack, NewRecord, check_keys};
 use futures::TryFutureExt as _;
 use metrics::Counter;
-use std::{sync::Arc, time::Duration};
+use std::{any::Any, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
 
 /// Batches in flight per partition, at most.
@@ -111,6 +111,8 @@ pub(crate) struct AppendJob {
     reply: oneshot::Sender<Result<Ack, LogError>>,
     /// Share of the limits on bytes in flight, released when the append is answered.
     _admitted: [Permit; 2],
+    /// See [`Partition::submit_keeping`].
+    _kept: Option<Arc<dyn Any + Send + Sync>>,
     /// When the append was queued, counted from [`Core::opened`].
     queued_at: Duration,
 }
@@ -217,8 +219,20 @@ impl Partition {
         records: &[NewRecord],
         options: &AppendOptions,
     ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<>, LogError> {
+        self.submit_keeping(records, options, None)
+    }
+
+    /// As [`Partition::submit_with`]. Keeps a value for as long as the append counts as in flight, even if its future is dropped or not
+    /// polled. A caller with a limit of its own passes its permit.
+    #[doc(hidden)]
+    pub fn submit_keeping(
+        &self,
+        records: &[NewRecord],
+        options: &AppendOptions,
+        kept: Option<Arc<dyn Any + Send + Sync>>,
+    ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<>, LogError> {
         let failures = self.core.append_metrics().map_or_else(Counter::noop, |metrics| metrics.failures.clone());
-        let answer = self.core.check_accepts_appends().and_then(|()| self.enqueue(records, options));
+        let answer = self.core.check_accepts_appends().and_then(|()| self.enqueue(records, options, kept));
         Ok(answer.inspect_err(|_| failures.increment(1))?.inspect_err(move |_| failures.increment(1)))
     }
 
@@ -227,13 +241,15 @@ impl Partition {
     #[doc(hidden)]
     pub async fn append_bookkeeping(&self, expected: Offset, records: &[NewRecord]) -> Result<Ack, LogError> {
         self.core.check_accepts_bookkeeping()?;
-        self.enqueue(records, &AppendOptions { expect: Some(Expect::End(expected)), ..Default::default() })?.await
+        let options = AppendOptions { expect: Some(Expect::End(expected)), ..Default::default() };
+        self.enqueue(records, &options, None)?.await
     }
 
     fn enqueue(
         &self,
         records: &[NewRecord],
         options: &AppendOptions,
+        kept: Option<Arc<dyn Any + Send + Sync>>,
     ) -> Result<impl Future<Output = Result<Ack, LogError>> + Send + use<>, LogError> {
         let core = &self.core;
         let conditions = core.conditions(records, options)?;
@@ -252,6 +268,7 @@ impl Partition {
             conditions,
             reply,
             _admitted: admitted,
+            _kept: kept,
             queued_at: core.opened.elapsed(),
         };
         core.appends.queue.send(job).map_err(|_| LogError::Stopped(format!("{} has stopped", core.name())))?;

@@ -19,16 +19,21 @@ use crate::{
     engine::registry::Registry,
     monitoring::alerts,
     security::{
-        access::{AccessDenied, Principal, QuotaPermit, Right, Share, Slot, consumer_of},
+        access::{
+            AccessDenied, Principal, QuotaPermit, Right, Share, Slot, Write, WriteKind, WritePermit, consumer_of,
+        },
         authentication::RequestAudit,
     },
 };
 use corduroy_log::{
-    AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, NewRecord, NodeId, Offset, Partition, ProjectionCursor,
-    Record, Topic, check_cursor_name, check_topic_name, partition_for_key,
+    Ack, AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, NewRecord, NodeId, Offset, Partition,
+    ProjectionCursor, Record, Topic, check_cursor_name, check_topic_name, partition_for_key,
 };
 use corduroy_proto::Header;
-use futures::future::{BoxFuture, join_all};
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, join_all},
+};
 use std::{
     collections::BTreeMap,
     ops::Range,
@@ -132,6 +137,11 @@ pub(crate) fn decoded_bytes(record: &NewRecord) -> usize {
     size_of::<NewRecord>() + record.headers.capacity() * size_of::<Header>() + record.size() as usize
 }
 
+/// About the bytes of records in a batch. Empty records and headers count, too.
+fn encoded_bytes(records: &[NewRecord]) -> usize {
+    records.iter().map(|record| record.size() as usize + 8 * (1 + record.headers.len())).sum()
+}
+
 /// Where a record was appended.
 #[derive(serde::Serialize, schemars::JsonSchema)]
 pub(crate) struct RecordPosition {
@@ -177,9 +187,15 @@ pub(crate) struct CursorPath<'a> {
 /// What a request does to a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CursorChange {
-    Commit(Offset, History),
+    Commit { offset: Offset, stored: History, metadata_bytes: usize },
     Acquire,
     Delete,
+}
+
+impl CursorChange {
+    fn metadata_bytes(self) -> usize {
+        if let CursorChange::Commit { metadata_bytes, .. } = self { metadata_bytes } else { 0 }
+    }
 }
 
 impl Entrance<'_> {
@@ -208,6 +224,42 @@ impl Entrance<'_> {
         let slot = self.share().read_slot().await;
         self.check_read(topic)?;
         Ok(slot)
+    }
+
+    /// Waits until the sender has room for a write in its windows. Fails after the timeout, or if its rights change meanwhile.
+    pub(crate) async fn begin_write(self, write: Write<'_>, timeout: Duration) -> Result<WritePermit, LogError> {
+        if self.principal.name().is_empty() {
+            return Ok(WritePermit::default());
+        }
+
+        let share = self.share();
+        let mut entering = Box::pin(share.enter(write, timeout));
+        if let Some(place) = entering.as_mut().now_or_never() {
+            return place;
+        }
+
+        let place = entering.await?;
+        if self.shared.guard().is_on() && !self.principal.is_unchanged(self.shared.log()?) {
+            let why = "the rights of the sender may have changed: send the request again";
+            return Err(LogError::Unavailable(why.into()));
+        }
+        Ok(place)
+    }
+
+    /// Waits until the sender may submit these records to a partition that this node leads. [`Entrance::check_append`] must have
+    /// passed.
+    ///
+    /// # Errors
+    /// [`LogError::Busy`] after the timeout; [`LogError::Unavailable`] if the rights of the sender have changed meanwhile.
+    pub async fn begin_append(
+        self,
+        topic: &str,
+        partition: u32,
+        records: &[NewRecord],
+        timeout: Duration,
+    ) -> Result<WritePermit, LogError> {
+        let write = Write { kind: WriteKind::Append, topic, partition, bytes: encoded_bytes(records) };
+        self.begin_write(write, timeout).await
     }
 
     fn check_running(self) -> Result<(), LogError> {
@@ -277,7 +329,8 @@ impl Entrance<'_> {
             batches.iter().try_for_each(|(partition, records)| log.check_batch(topic, *partition, records))?;
         }
 
-        let appends = batches.iter().map(|(partition, records)| log.append_with(topic, *partition, records, options));
+        let appends =
+            batches.iter().map(|(partition, records)| self.append_at_leader(topic, *partition, records, options));
         let acks = join_all(appends).await;
         let acks = BTreeMap::from_iter(batches.keys().zip(acks));
         let appended = |RecordPosition { partition, offset }| {
@@ -299,6 +352,22 @@ impl Entrance<'_> {
             positions.clear();
         }
         Err(AppendFailure { error, positions })
+    }
+
+    async fn append_at_leader(
+        self,
+        topic: &str,
+        partition: u32,
+        records: &[NewRecord],
+        options: &AppendOptions,
+    ) -> Result<Ack, LogError> {
+        let log = self.shared.log()?;
+        let write = Write { kind: WriteKind::RoutedAppend, topic, partition, bytes: encoded_bytes(records) };
+        let sent = self.begin_write(write, self.shared.append_timeout()).await?.send();
+
+        let ack = log.append_with(topic, partition, records, options).await;
+        sent.finish();
+        ack
     }
 
     /// Checks that the sender may read a topic, which may be an internal topic of the nodes.
@@ -365,23 +434,30 @@ impl Entrance<'_> {
         self.check_running()?;
 
         let (verb, detail) = match change {
-            CursorChange::Commit(offset, _) => ("move", format!(" to offset {offset}")),
+            CursorChange::Commit { offset, .. } => ("move", format!(" to offset {offset}")),
             CursorChange::Acquire => ("take over", String::new()),
             CursorChange::Delete => {
                 let old = self.shared.log()?.cursor(topic, partition, name, Consistency::Linearizable).await?;
                 ("delete", if old.is_some() { String::new() } else { ", which did not exist".into() })
             }
         };
-        let _place = if change == CursorChange::Delete { None } else { self.reserve_cursor(cursor).await? };
+        let write = Write { kind: WriteKind::Cursor, topic, partition, bytes: name.len() + change.metadata_bytes() };
+        let place = self.begin_write(write, MAX_WAIT).await?;
+        let _reserved = if change == CursorChange::Delete { None } else { self.reserve_cursor(cursor).await? };
 
         // Skipped without stored ids: this check would refuse a topic that this node does not know yet, whereas the log looks it up.
-        if let CursorChange::Commit(offset, stored) = change
+        if let CursorChange::Commit { offset, stored, .. } = change
             && stored != History::default()
         {
             self.check_position(topic, partition, offset, stored)?;
         }
         self.check_recent()?;
-        let result = apply.await?;
+
+        let sent = place.send();
+        let result = apply.await;
+        sent.finish();
+        let result = result?;
+
         if let Some(audit) = self.request.request_audit() {
             audit.record_cursor(self.principal, verb, (topic, partition), name, &detail);
         }

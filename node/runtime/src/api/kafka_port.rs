@@ -364,7 +364,7 @@ impl Session {
         let commit = Box::pin(self.log().commit_cursor(topic, partition, name, offset, fence, metadata));
         Box::pin(self.entrance().change_cursor(
             CursorPath { topic, partition, name },
-            CursorChange::Commit(offset, History::default()),
+            CursorChange::Commit { offset, stored: History::default(), metadata_bytes: metadata.len() },
             commit,
         ))
     }

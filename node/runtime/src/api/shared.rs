@@ -55,7 +55,10 @@ impl Shared {
 
         Shared(Arc::new(Inner {
             connection_limits: life.config.connection_limits(),
-            shares: Shares::new(usize::try_from(life.config.client_bytes).unwrap_or(usize::MAX)),
+            shares: Shares::new(
+                usize::try_from(life.config.client_bytes).unwrap_or(usize::MAX),
+                &life.config.log.limits,
+            ),
             life,
             guard,
             monitor,

@@ -247,14 +247,17 @@ impl Reader {
         let _ = queue.pending.send(PendingAppend { id, answer }).await;
     }
 
-    /// Submits an append to its partition. While the partition is busy no further request is read, which slows the
-    /// client down. Gives up after the append timeout, or if the rights of the client change.
+    /// Submits an append to its partition. While the client's window is full or the partition is busy, no further request is read,
+    /// which slows the client down. Gives up after the append timeout, or if the rights of the client change.
     async fn submit(&self, append: RoutedAppend) -> Result<BoxFuture<'static, Result<Ack, LogError>>, LogError> {
-        let deadline = Instant::now() + self.shared.append_timeout();
-        let RoutedAppend { partition, records, options, memory: _memory, .. } = append;
+        let timeout = self.shared.append_timeout();
+        let deadline = Instant::now() + timeout;
+        let RoutedAppend { topic, number, partition, records, options, memory: _memory } = append;
+        let place = self.caller.entrance().begin_append(&topic, number, &records, timeout).await?;
+
         let has_same_rights = || self.shared.opened().is_some_and(|log| self.caller.principal.is_unchanged(log));
         loop {
-            match partition.submit_with(&records, &options) {
+            match place.submit(&partition, &records, &options) {
                 Ok(answer) => return Ok(Box::pin(answer)),
                 Err(LogError::Busy { retry_after, .. }) if Instant::now() < deadline && has_same_rights() => {
                     tokio::time::sleep(retry_after).await;

@@ -143,6 +143,7 @@ fn history(topic_id: u32, restore_id: Option<u64>) -> History {
 
 /// An append, with its partition on this node.
 pub(super) struct RoutedAppend {
+    pub(super) topic: String,
     /// Number of the partition.
     pub(super) number: u32,
     pub(super) partition: Partition,
@@ -185,16 +186,22 @@ fn find_partition(
 
     let options = convert::append_options(&caller.principal, producer, expect)?;
     let (number, partition) = entrance::to_append(shared.log()?, &topic, partition, &records)?;
-    Ok(RoutedAppend { number, partition, records, options, memory })
+    Ok(RoutedAppend { topic, number, partition, records, options, memory })
 }
 
 #[tonic::async_trait]
 impl log_server::Log for LogApi {
     async fn append(&self, request: Request<v1::AppendRequest>) -> Result<Response<v1::AppendResponse>, Status> {
         let (caller, request) = self.split(request)?;
-        let RoutedAppend { partition, records, options, memory: _memory, .. } =
+        let RoutedAppend { topic, number, partition, records, options, memory: _memory } =
             route_append(&self.shared, &caller, request)?;
-        let ack = partition.append_with(&records, &options).await;
+
+        let append = async {
+            let place = caller.entrance().begin_append(&topic, number, &records, self.shared.append_timeout()).await?;
+            place.submit(&partition, &records, &options)
+        };
+        let answer = append.await.map_err(|error| self.status(&error))?;
+        let ack = answer.await;
         Ok(Response::new(ack.map_err(|error| self.status(&error))?.into()))
     }
 
@@ -285,7 +292,8 @@ impl log_server::Log for LogApi {
         }
 
         let cursor = v1::CursorRequest { topic, partition, name, stamp };
-        let change = CursorChange::Commit(offset, history(request.topic_id, request.restore_id));
+        let stored = history(request.topic_id, request.restore_id);
+        let change = CursorChange::Commit { offset, stored, metadata_bytes: metadata.len() };
         let action = Action::Commit(Commit { offset, fence, metadata, is_owner });
         self.change_cursor(&caller, cursor, change, action).await.map(Response::new)
     }

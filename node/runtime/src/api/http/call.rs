@@ -25,7 +25,7 @@ use crate::{
     },
     engine::calls::{CommandAnswer, CommandError, CommandOptions, QueryResult, Selection, Services, hash_of_key},
     security::{
-        access::{NotSignedIn, Principal, Right},
+        access::{NotSignedIn, Principal, Right, Write, WriteKind},
         audit::Outcome,
         authentication::RequestAudit,
     },
@@ -380,9 +380,16 @@ impl Call {
             };
             let fingerprint = self.fingerprint(key);
 
+            let bytes = key.len() + what.encoded_len();
+            let write = Write { kind: WriteKind::Command, topic: at.service, partition: at.partition, bytes };
+            let place = self.entrance().begin_write(write, options.timeout).await;
+            let busy = |error: LogError| Problem::of_command(&CommandError::Busy(error.to_string()), &at.to_string());
+            let sent = place.map_err(busy)?.send();
+
             // From now on the command may take effect.
             self.progress().effects += 1;
             let answer = self.services().send(at.service, at.partition, key, what, fingerprint, &options).await;
+            sent.finish();
             self.record_answer(&answer);
             answer.map(|answer| answer.value).map_err(|error| Problem::of_command(&error, &at.to_string()))
         })

@@ -432,7 +432,8 @@ async fn commit_cursor(
     let stored = restore_id.as_deref().map(parse_history).transpose()?.unwrap_or_default();
 
     let commit = call.log()?.commit_cursor(path.topic, path.partition, path.name, offset, fence, &metadata);
-    let committed = call.entrance().change_cursor(path, CursorChange::Commit(offset, stored), Box::pin(commit)).await?;
+    let change = CursorChange::Commit { offset, stored, metadata_bytes: metadata.len() };
+    let committed = call.entrance().change_cursor(path, change, Box::pin(commit)).await?;
     Ok(Json(Cursor::new(path.name, committed)))
 }
 

@@ -2,10 +2,11 @@
 use super::*;
 use crate::{
     api::{http::Call, streams},
-    security::access::Principal,
+    security::access::{Principal, Write, WriteKind},
 };
 use axum::{body::Body, http::Request};
-use corduroy_log::{AccessGrant, LogError, NewRecord};
+use corduroy_log::{AccessGrant, AppendOptions, LogError, NewRecord};
+use corduroy_proto::runtime::command_call::What;
 use futures::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use tower::ServiceExt as _;
@@ -73,6 +74,44 @@ async fn concurrent_commits_and_resets_keep_the_limit_of_cursors() {
     let to_start = r#"{"to":"start","topic":"clicks"}"#;
     let refused = ask(&running, &["read:clicks"], "POST /_corduroy/groups/ada%2Fnew/reset", to_start).await;
     assert!(refused.contains("1000 cursors of one consumer"), "{refused}");
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_wait_for_the_windows_of_their_sender_only() {
+    let running = Settings::new().start().await;
+    let log = running.node.log();
+    log.create_topic(NewTopic::new("clicks", 1)).await.expect("a new topic");
+    log.append_to("clicks", 0, vec![NewRecord::new("x")]).await.expect("it has a leader");
+    let ada = running.node.shared.shares().of("ada");
+    let fill = async |kind, topic| ada.enter(Write { kind, topic, partition: 0, bytes: 1 << 30 }, DAY).await;
+    let rules = ["read:clicks", "write:clicks"];
+
+    // The partition keeps the place of an append that nobody awaits.
+    let partition = log.partition("clicks", 0).expect("it is here");
+    let place = fill(WriteKind::Append, "clicks").await.expect("it waits");
+    drop(place.submit(&partition, &[NewRecord::new("x")], &AppendOptions::default()).expect("it is accepted"));
+    drop(place);
+    let place = fill(WriteKind::Append, "clicks").await.expect("it waits");
+    assert_eq!(partition.applied_offset(), 2);
+
+    let mut append = Box::pin(ask(&running, &rules, "POST /_corduroy/topics/clicks/records", r#"{"value":"x"}"#));
+    timeout(Duration::from_millis(100), &mut append).await.expect_err("it waits");
+    log.append_to("clicks", 0, vec![NewRecord::new("x")]).await.expect("others do not wait");
+    drop(place);
+    let appended = append.await;
+    assert!(appended.contains(r#""offset":3"#), "{appended}");
+
+    let _place = fill(WriteKind::Cursor, "clicks").await.expect("it waits");
+    let commit = "PUT /_corduroy/topics/clicks/partitions/0/cursors/ada";
+    let refused = ask(&running, &rules, commit, r#"{"offset":0}"#).await;
+    assert!(refused.starts_with("503") && refused.contains("the share of this client"), "{refused}");
+
+    let _place = fill(WriteKind::Command, "notes").await.expect("it waits");
+    let call = call_of(&running, Principal::for_tests(&["write:notes"]));
+    let at = http::ServicePartition { service: "notes", partition: 0 };
+    let command = http::Command { id: call.command_id("notes"), at, key: "a", what: What::Redrive(1), user: None };
+    timeout(Duration::from_millis(100), call.send(command)).await.expect_err("it waits");
     running.stop().await;
 }
 

@@ -12,6 +12,7 @@
 //! - `quota`: limits each principal's share of a common resource, such as memory.
 //! - `rules`: rights, rules and roles.
 //! - `share`: the memory, threads and waiting calls that each principal gets of a node.
+//! - `window`: the appends, changes of cursors and commands that each principal may have in flight.
 //!
 //! The rules of each principal are stored as an [`AccessGrant`](corduroy_log::AccessGrant) in the cluster map, the replicated
 //! metadata of the cluster. So every node knows them.
@@ -22,6 +23,7 @@ mod principal;
 mod quota;
 mod rules;
 mod share;
+mod window;
 
 pub use corduroy_tls::CLUSTER_KEY;
 pub(crate) use lease::AccessLease;
@@ -33,6 +35,8 @@ pub(crate) use rules::Rules;
 pub use rules::{Right, consumer_of};
 pub use share::{Share, Slot};
 pub(crate) use share::{Shares, Turns};
+pub use window::WritePermit;
+pub(crate) use window::{Write, WriteKind};
 
 use crate::program;
 use std::time::Duration;

@@ -5,6 +5,7 @@
 //! | memory of connections, requests and responses | three quarters of what others leave | refused as busy, or it waits |
 //! | waiting calls | the same | refused as busy |
 //! | threads of the runtime | half of them | it waits for a turn |
+//! | appends, changes of cursors and commands in flight | a [window](super::window) | it waits for a place |
 //! | reads of records | [`READS`] at once | it waits for a slot |
 //! | other queries | [`QUERIES`] at once, of which one searches whole logs | it waits for a slot |
 //!
@@ -14,8 +15,11 @@
 //!
 //! **Invariant**: a future that waits for a turn or holds a slot is polled whenever it is woken. Otherwise one slow client would
 //! stop the other clients with its name.
-use super::{NotSignedIn, Quota, QuotaPermit};
-use corduroy_log::world::real::ClientConnection;
+use super::{
+    NotSignedIn, Quota, QuotaPermit,
+    window::{WindowSizes, Windows, Write, WritePermit},
+};
+use corduroy_log::{Limits, LogError, world::real::ClientConnection};
 use futures::future::BoxFuture;
 use std::{
     cell::Cell,
@@ -25,6 +29,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     task::{Context, Poll, ready},
     thread::available_parallelism,
+    time::Duration,
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -54,6 +59,7 @@ pub(crate) struct Shares {
     waits: Quota,
     /// Threads that one name may use at once.
     threads: usize,
+    windows: WindowSizes,
     by_name: Mutex<HashMap<Arc<str>, Share>>,
 }
 
@@ -71,6 +77,7 @@ struct Inner {
     reads: Arc<Semaphore>,
     queries: Arc<Semaphore>,
     searches: Arc<Semaphore>,
+    windows: Windows,
 }
 
 /// The permission to run one read or query. Free again when this is dropped.
@@ -82,9 +89,15 @@ pub struct Slot {
 
 impl Shares {
     /// `memory`: bytes for all names together.
-    pub(crate) fn new(memory: usize) -> Self {
+    pub(crate) fn new(memory: usize, limits: &Limits) -> Self {
         let threads = available_parallelism().map_or(1, |processors| (processors.get() / 2).max(1));
-        Shares { memory: Quota::new(memory), waits: Quota::new(WAITS), threads, by_name: Mutex::default() }
+        Shares {
+            memory: Quota::new(memory),
+            waits: Quota::new(WAITS),
+            threads,
+            windows: WindowSizes::new(limits),
+            by_name: Mutex::default(),
+        }
     }
 
     /// The memory of all names.
@@ -112,6 +125,7 @@ impl Shares {
             reads: Arc::new(Semaphore::new(factor * READS)),
             queries: Arc::new(Semaphore::new(factor * QUERIES)),
             searches: Arc::new(Semaphore::new(factor)),
+            windows: Windows::new(self.windows),
         }));
         by_name.insert(name.into(), share.clone());
         share
@@ -142,6 +156,11 @@ impl Share {
     /// Counts a call that waits for records in this many partitions. `None`: the name has used up its share.
     pub fn begin_wait(&self, partitions: usize) -> Option<QuotaPermit> {
         self.0.waits.take(&self.0.name, partitions)
+    }
+
+    /// Waits until the name has room for a write. Fails with [`LogError::Busy`] after the timeout.
+    pub(crate) async fn enter(&self, write: Write<'_>, timeout: Duration) -> Result<WritePermit, LogError> {
+        self.0.windows.enter(self, write, timeout).await
     }
 
     /// Waits until the name may read a page of records. The records must exist already.
@@ -243,7 +262,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     fn with_one_thread() -> Shares {
-        Shares { threads: 1, ..Shares::new(1 << 20) }
+        Shares { threads: 1, ..Shares::new(1 << 20, &Limits::default()) }
     }
 
     #[tokio::test]
