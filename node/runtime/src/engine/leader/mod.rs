@@ -15,10 +15,11 @@
 //!        └── any outcome but "accepted": stop, wait until nothing is in flight, start again
 //! ```
 //!
-//! Events come before commands, so that running sagas end before new ones start. Commands wait in a bounded queue;
-//! events wait in the logs of their partitions.
+//! Events come before commands, so that running sagas end before new ones start. Commands wait in a bounded queue, in which
+//! their senders take turns; events wait in the logs of their partitions.
 mod effects;
 pub(crate) mod executor;
+mod fair_queue;
 pub(crate) mod loop_monitor;
 pub(crate) mod pause;
 mod replies;
@@ -28,6 +29,7 @@ pub(crate) mod watchdog;
 use self::{
     effects::{Effects, EndedAttempt},
     executor::{Executor, StepResult},
+    fair_queue::FairQueue,
     loop_monitor::{LoopMonitor, LoopReporter, STALL_TIMEOUT},
     pause::{PauseFlag, needs_rules},
     replies::{RepeatedCommand, answer_callers},
@@ -64,6 +66,7 @@ use std::{
     time::Duration,
 };
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Command batches in flight. With 1, executor and disk wait for each other. With more, batches get smaller, and each
 /// costs the same. Of 1, 2 and 4, the value 2 gave the most sagas per second and the lowest latency
@@ -253,7 +256,7 @@ async fn lead_term(
         is_service_paused,
         copy: CopyProgress::Idle,
         sources: Sources::new(readers, cursors),
-        commands: VecDeque::new(),
+        commands: FairQueue::new(),
         queue_timer: log.timer(&COMMIT_STAGE_SECONDS, "queue"),
         in_flight: VecDeque::new(),
         appends_refused: None,
@@ -341,7 +344,7 @@ struct Leader<'a> {
     is_service_paused: bool,
     copy: CopyProgress,
     sources: Sources,
-    commands: VecDeque<QueuedCommand>,
+    commands: FairQueue<QueuedCommand>,
     queue_timer: Arc<LatencyHistogram>,
     in_flight: InFlight,
     /// Set while the disks are full, or no majority takes entries. Commands are refused then.
@@ -421,7 +424,7 @@ impl Leader<'_> {
 
         let not_written = Outcome::Unavailable(reason.0.clone());
         self.replica.refuse(executor.draft_commands(), &not_written);
-        for QueuedCommand { waiter, .. } in self.commands {
+        for QueuedCommand { waiter, .. } in self.commands.into_items() {
             refuse(waiter, not_written.clone());
         }
         drop((self.reporter, self.timers, self.sources));
@@ -539,7 +542,9 @@ impl Leader<'_> {
     fn enqueue(&mut self, message: LeaderMessage) {
         match message {
             LeaderMessage::Command { call, waiter, permit } => {
-                self.commands.push_back(QueuedCommand { call, waiter, permit, since: Instant::now() })
+                let sender = call.cause.as_ref().map_or("", |cause| cause.principal.as_str());
+                self.commands
+                    .push(xxh3_64(sender.as_bytes()), QueuedCommand { call, waiter, permit, since: Instant::now() })
             }
             LeaderMessage::Events(events) => self.sources.push(events),
             LeaderMessage::Effect(attempt) => self.effects.ended.push_back(attempt),
@@ -686,8 +691,8 @@ impl Leader<'_> {
             return StepResult::Poison;
         }
 
-        if let Some(oldest) = self.commands.front().filter(|_| !executor.is_full()) {
-            self.queue_timer.record(oldest.since.elapsed());
+        if let Some(next) = self.commands.front().filter(|_| !executor.is_full()) {
+            self.queue_timer.record(next.since.elapsed());
         }
         while !executor.is_full() {
             let Some(QueuedCommand { call, waiter, permit, .. }) = self.commands.pop_front() else { break };
