@@ -177,6 +177,7 @@ async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: N
     call.extensions.insert(principal.clone());
 
     if shared.guard().is_on() && principal.name().is_empty() {
+        shared.shares().note_visitor();
         let anonymous = count(&call)?;
         call.extensions.insert(anonymous.clone());
         let response = next.run(Request::from_parts(call, anonymous.count_request(body))).await;

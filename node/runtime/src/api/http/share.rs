@@ -67,7 +67,13 @@ pub(super) async fn within_share<F: Future<Output = Response>>(
     serve: impl FnOnce(Request) -> F,
 ) -> Response {
     let admitted = request.extensions_mut().remove::<Admitted>();
-    let Some(admitted) = admitted else { return Box::pin(serve(request)).await };
+    let Some(admitted) = admitted else {
+        if !declared.is_built_in {
+            shared.shares().note_visitor();
+        }
+        return Box::pin(serve(request)).await;
+    };
+
     let began = Instant::now();
     let uri = request.uri().clone();
     let version = request.version();

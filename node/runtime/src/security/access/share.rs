@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | memory of connections, requests and responses | three quarters of what others leave | refused as busy, or it waits |
 //! | waiting calls | the same | refused as busy |
-//! | threads of the runtime | half of them | it waits for a turn |
+//! | threads of the runtime | half of them, or all while no other client is active | it waits for a turn |
 //! | appends, changes of cursors and commands in flight | a [window](super::window) | it waits for a place |
 //! | reads of records | [`READS`] at once | it waits for a slot |
 //! | other queries | [`QUERIES`] at once, of which one searches whole logs | it waits for a slot |
@@ -26,15 +26,19 @@ use std::{
     collections::HashMap,
     future::poll_fn,
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     task::{Context, Poll, ready},
     thread::available_parallelism,
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::{JoinError, spawn_blocking},
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Waiting calls of all names. A call counts once for each partition that it watches.
 const WAITS: usize = 16 << 10;
@@ -46,6 +50,8 @@ const QUERIES: usize = 16;
 const UNNAMED_FACTOR: usize = 16;
 /// Estimated bytes of a connection, with the buffers of TLS and of its server.
 const CONNECTION_BYTES: usize = 96 << 10;
+/// A name may use all threads if no other client has been active for this long.
+const ALONE_AFTER: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// Whether this thread runs in a turn. A handler can call a router of its node, and must not wait for its own turn then.
@@ -57,8 +63,9 @@ thread_local! {
 pub(crate) struct Shares {
     memory: Quota,
     waits: Quota,
-    /// Threads that one name may use at once.
+    /// Threads of the runtime.
     threads: usize,
+    activity: Arc<Activity>,
     windows: WindowSizes,
     by_name: Mutex<HashMap<Arc<str>, Share>>,
 }
@@ -70,14 +77,55 @@ pub struct Share(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     name: Arc<str>,
+    name_hash: u64,
     memory: Quota,
     waits: Quota,
-    /// `None`: the name is empty, as for all clients of a node without a cluster key. They may use all threads.
+    activity: Arc<Activity>,
+    /// The permits that a turn takes while other clients are active. Otherwise it takes one.
+    shared_turn: u32,
+    /// One permit for each thread. `None`: the name is empty, as for all clients of a node without a cluster key. They take no turns.
     turns: Option<Arc<Semaphore>>,
     reads: Arc<Semaphore>,
     queries: Arc<Semaphore>,
     searches: Arc<Semaphore>,
     windows: Windows,
+}
+
+/// Tells whether several clients use a node. It needs no lock, because each turn asks it.
+#[derive(Debug)]
+struct Activity {
+    began: Instant,
+    /// A hash of the name that was active last. 0: none yet.
+    last: AtomicU64,
+    /// Until when the node counts as shared, in milliseconds since `began`.
+    shared_until: AtomicU64,
+}
+
+impl Activity {
+    fn new() -> Self {
+        Activity { began: Instant::now(), last: AtomicU64::new(0), shared_until: AtomicU64::new(0) }
+    }
+
+    /// Notes that the name with this hash is active.
+    fn note(&self, name_hash: u64, now: Instant) {
+        let last = self.last.load(Ordering::Relaxed);
+        if last == name_hash {
+            return;
+        }
+
+        self.last.store(name_hash, Ordering::Relaxed);
+        if last != 0 {
+            self.shared_until.store(self.millis(now + ALONE_AFTER), Ordering::Relaxed);
+        }
+    }
+
+    fn is_shared(&self, now: Instant) -> bool {
+        self.millis(now) < self.shared_until.load(Ordering::Relaxed)
+    }
+
+    fn millis(&self, instant: Instant) -> u64 {
+        instant.duration_since(self.began).as_millis() as u64
+    }
 }
 
 /// The permission to run one read or query. Free again when this is dropped.
@@ -90,11 +138,12 @@ pub struct Slot {
 impl Shares {
     /// `memory`: bytes for all names together.
     pub(crate) fn new(memory: usize, limits: &Limits) -> Self {
-        let threads = available_parallelism().map_or(1, |processors| (processors.get() / 2).max(1));
+        let threads = available_parallelism().map_or(1, usize::from);
         Shares {
             memory: Quota::new(memory),
             waits: Quota::new(WAITS),
             threads,
+            activity: Arc::new(Activity::new()),
             windows: WindowSizes::new(limits),
             by_name: Mutex::default(),
         }
@@ -103,6 +152,11 @@ impl Shares {
     /// The memory of all names.
     pub(crate) fn memory(&self) -> &Quota {
         &self.memory
+    }
+
+    /// Notes a request to a public route or method. Its sender takes no turns, but needs threads, too.
+    pub(crate) fn note_visitor(&self) {
+        self.activity.note(xxh3_64(b""), Instant::now());
     }
 
     pub(crate) fn of(&self, name: &str) -> Share {
@@ -119,8 +173,11 @@ impl Shares {
         let factor = if name.is_empty() { UNNAMED_FACTOR } else { 1 };
         let share = Share(Arc::new(Inner {
             name: name.into(),
+            name_hash: xxh3_64(name.as_bytes()),
             memory: self.memory.clone(),
             waits: self.waits.clone(),
+            activity: self.activity.clone(),
+            shared_turn: self.threads.min(2) as u32,
             turns: (!name.is_empty()).then(|| Arc::new(Semaphore::new(self.threads))),
             reads: Arc::new(Semaphore::new(factor * READS)),
             queries: Arc::new(Semaphore::new(factor * QUERIES)),
@@ -136,6 +193,7 @@ impl Share {
     /// Counts a connection for this name, so that it is not closed to make room for anonymous ones. Fails if the name has used up
     /// its share of the port's connections, or of the memory.
     pub(crate) fn sign_in(&self, connection: &ClientConnection) -> Result<(), NotSignedIn> {
+        self.0.activity.note(self.0.name_hash, Instant::now());
         if connection.is_signed_in() {
             return Ok(());
         }
@@ -190,6 +248,12 @@ impl Share {
         Turns { share: self.clone(), awaited: None }
     }
 
+    /// Notes that the name is active, and returns the permits that its next turn takes.
+    fn turn_permits(&self, now: Instant) -> u32 {
+        self.0.activity.note(self.0.name_hash, now);
+        if self.0.activity.is_shared(now) { self.0.shared_turn } else { 1 }
+    }
+
     /// Runs a long computation on a thread for blocking work, in one turn.
     ///
     /// # Errors
@@ -199,7 +263,7 @@ impl Share {
         let share = self.clone();
         let task = tokio::spawn(async move {
             let _turn = match &share.0.turns {
-                Some(turns) => Some(acquire(turns.clone()).await),
+                Some(turns) => Some(acquire_many(turns.clone(), share.turn_permits(Instant::now())).await),
                 None => None,
             };
             spawn_blocking(work).await
@@ -209,7 +273,11 @@ impl Share {
 }
 
 async fn acquire(semaphore: Arc<Semaphore>) -> OwnedSemaphorePermit {
-    semaphore.acquire_owned().await.expect("it is never closed")
+    acquire_many(semaphore, 1).await
+}
+
+async fn acquire_many(semaphore: Arc<Semaphore>, permits: u32) -> OwnedSemaphorePermit {
+    semaphore.acquire_many_owned(permits).await.expect("it is never closed")
 }
 
 /// Takes the turns of one future or stream.
@@ -227,7 +295,16 @@ impl Turns {
             return poll(cx);
         };
 
-        let permit = ready!(self.awaited.get_or_insert_with(|| Box::pin(acquire(turns.clone()))).as_mut().poll(cx));
+        // Mostly a turn is free. That needs no allocation.
+        let permits = self.share.turn_permits(Instant::now());
+        let free = if self.awaited.is_none() { turns.clone().try_acquire_many_owned(permits).ok() } else { None };
+        let permit = match free {
+            Some(permit) => permit,
+            None => {
+                let awaited = self.awaited.get_or_insert_with(|| Box::pin(acquire_many(turns.clone(), permits)));
+                ready!(awaited.as_mut().poll(cx))
+            }
+        };
         self.awaited = None;
 
         let _turn = Turn::begin(permit);
@@ -281,6 +358,20 @@ mod tests {
         drop(finish);
         computing.await.expect("no panic").expect("no panic");
         assert!(runs("eve"));
+    }
+
+    #[test]
+    fn name_uses_all_threads_only_while_it_is_alone() {
+        let shares = Shares { threads: 8, ..with_one_thread() };
+        let now = Instant::now();
+        let threads = |name, seconds| 8 / shares.of(name).turn_permits(now + Duration::from_secs(seconds));
+
+        assert_eq!([threads("eve", 0), threads("eve", 5)], [8, 8]);
+        assert_eq!([threads("ada", 5), threads("eve", 5), threads("eve", 5)], [4, 4, 4]);
+        assert_eq!(threads("eve", 6), 8);
+
+        shares.note_visitor();
+        assert_eq!(threads("eve", 7), 4);
     }
 
     #[tokio::test]
