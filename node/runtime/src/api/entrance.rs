@@ -219,6 +219,11 @@ impl Entrance<'_> {
         self.shared.shares().of(self.principal.name())
     }
 
+    /// Runs a future in the [turns](Share::in_turns) of the sender.
+    pub(crate) async fn in_turns<F: Future>(self, future: F) -> F::Output {
+        if self.principal.name().is_empty() { future.await } else { self.share().in_turns(future).await }
+    }
+
     /// Waits until the sender may read a page of records, and then checks its right. The records must exist already.
     pub async fn begin_read(self, topic: &str) -> Result<Slot, RequestError> {
         let slot = self.share().read_slot().await;

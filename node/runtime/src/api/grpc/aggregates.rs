@@ -1,6 +1,9 @@
 //! The gRPC service `Aggregates`: sends a command to an aggregate (the entity with one key in a service), or reads its state.
 //! Both travel as encoded bytes, so the client must know the contract of the service: the types of its commands and states.
-use super::{GrpcCalls, RpcReply, calls::reply};
+use super::{
+    GrpcCalls, RpcReply,
+    calls::{reply, within_share},
+};
 use crate::{
     api::http::{Call, Command, Problem, ProblemKind, ServicePartition},
     security::access::Right,
@@ -9,13 +12,17 @@ use corduroy_proto::{
     runtime::{command_call, query_call},
     v1::{self as pb, aggregates_server::Aggregates},
 };
+use prost::Message as _;
+use std::pin::pin;
 use tonic::{Request, async_trait};
 
 #[async_trait]
 impl Aggregates for GrpcCalls {
     async fn send_command(&self, request: Request<pb::SendCommandRequest>) -> RpcReply<pb::SendCommandResponse> {
         let call = self.begin_change("SendCommand", &request)?;
-        reply(&call, send_command(&call, request.into_inner()).await)
+        let bytes = request.get_ref().encoded_len();
+        let change = pin!(send_command(&call, request.into_inner()));
+        reply(&call, within_share(&call, bytes, change).await)
     }
 
     async fn get_state(&self, request: Request<pb::GetStateRequest>) -> RpcReply<pb::GetStateResponse> {

@@ -28,6 +28,7 @@ use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
 use std::{
     collections::HashMap,
     ops::ControlFlow,
+    pin::pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -151,6 +152,7 @@ impl Reader {
         tokio::pin!(stopping);
         let mut checks = tokio::time::interval(ACCESS_CHECK);
         checks.reset();
+        let share = self.memory.share.clone();
 
         loop {
             let request = tokio::select! {
@@ -165,7 +167,8 @@ impl Reader {
             };
             match request {
                 Ok(Some(request)) => {
-                    if self.take(request).await.is_break() {
+                    // Not the reading: while that waited for a turn, HTTP/2 would buffer requests that nothing counts.
+                    if share.in_turns(pin!(self.take(request))).await.is_break() {
                         return;
                     }
                 }

@@ -9,11 +9,14 @@
 use super::error_codes;
 use crate::{
     api::http::{Call, Caller, Freshness, HandlerState, Intent, Problem},
-    security::access::Principal,
+    security::access::{NotSignedIn, Principal},
     service::Contract,
 };
 use prost::Message;
-use std::sync::Arc;
+use std::{
+    pin::{Pin, pin},
+    sync::Arc,
+};
 use tonic::{Extensions, Request, Response, Status, metadata::MetadataMap};
 
 /// The usual limit for the size of a request in bytes, as for the body of an HTTP request.
@@ -61,7 +64,9 @@ impl GrpcCalls {
         F: Future<Output = Result<R, Problem>>,
     {
         let call = self.begin_change(method, &request)?;
-        reply(&call, handler(Caller::new(call.clone()), request.into_inner()).await)
+        let bytes = request.get_ref().encoded_len();
+        let change = pin!(handler(Caller::new(call.clone()), request.into_inner()));
+        reply(&call, within_share(&call, bytes, change).await)
     }
 
     pub(super) fn begin_read<Q>(&self, request: &Request<Q>) -> Result<Call, Status> {
@@ -82,6 +87,23 @@ impl GrpcCalls {
         let principal = principal.ok_or_else(|| Problem::bug("the request has no principal"))?;
         Call::new(&self.state, principal, request.metadata().as_ref(), request.extensions(), intent)
     }
+}
+
+/// Runs the handler of a change in the turns of its sender. Its message, which has this many bytes, counts against the sender's
+/// memory, because it may have to wait.
+pub(super) async fn within_share<R>(
+    call: &Call,
+    bytes: usize,
+    handler: Pin<&mut impl Future<Output = Result<R, Problem>>>,
+) -> Result<R, Problem> {
+    if call.principal().name().is_empty() {
+        return handler.await;
+    }
+
+    // Twice, because the handler encodes a command.
+    let share = call.entrance().share();
+    let _memory = share.reserve(2 * bytes).ok_or(NotSignedIn::OverQuota)?;
+    share.in_turns(handler).await
 }
 
 /// The gRPC reply for the result of a call.

@@ -25,7 +25,7 @@ use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 use tonic::{Request, Response, Status, Streaming};
 
 /// Bytes of a page if the reader gives no limit.
@@ -200,7 +200,7 @@ impl log_server::Log for LogApi {
             let place = caller.entrance().begin_append(&topic, number, &records, self.shared.append_timeout()).await?;
             place.submit(&partition, &records, &options)
         };
-        let answer = append.await.map_err(|error| self.status(&error))?;
+        let answer = caller.entrance().in_turns(pin!(append)).await.map_err(|error| self.status(&error))?;
         let ack = answer.await;
         Ok(Response::new(ack.map_err(|error| self.status(&error))?.into()))
     }
