@@ -1,6 +1,5 @@
 //! The subscribing side of feeds. A *feed* streams the batches of one partition from a replica on another node. All feeds from one
 //! node share a connection.
-use super::WINDOW_BYTES;
 use crate::{
     address::NodeAddress,
     cluster::Members,
@@ -88,17 +87,18 @@ impl FeedConnections {
         slot.map(change).ok_or(FeedError::Stopping)
     }
 
-    /// Opens a feed of a partition at a node, starting at `offset`.
+    /// Opens a feed of a partition at a node, starting at `offset`. `window`: its first credit, in bytes.
     pub(crate) async fn open(
         self: &Arc<Self>,
         node: NodeId,
         partition: PartitionId,
         offset: Offset,
+        window: u64,
     ) -> Result<Feed, FeedError> {
         // In a task, because connecting holds locks that others need, and a subscriber may stop polling at any time.
         let this = self.clone();
         let connected = world::spawn(async move { this.connection_to(node).await }).await;
-        connected.map_err(|error| FeedError::Connect(error.to_string()))??.feed(partition, offset)
+        connected.map_err(|error| FeedError::Connect(error.to_string()))??.feed(partition, offset, window)
     }
 
     /// The open connection to a node, or else a new one.
@@ -183,16 +183,16 @@ impl FeedConnection {
         self.open.lock().expect("bookkeeping does not panic").take();
     }
 
-    fn feed(self: Arc<Self>, partition: PartitionId, offset: Offset) -> Result<Feed, FeedError> {
+    fn feed(self: Arc<Self>, partition: PartitionId, offset: Offset, window: u64) -> Result<Feed, FeedError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, messages) = mpsc::unbounded_channel();
         self.with(|feeds| feeds.insert(id, sender)).ok_or(FeedError::Lost(self.node))?;
 
-        let open = FeedOpen { feed: id, partition: partition.0, offset, credit: WINDOW_BYTES };
+        let open = FeedOpen { feed: id, partition: partition.0, offset, credit: window };
         if !self.outbox.send(Body::FeedOpen(open)) {
             return Err(FeedError::Lost(self.node));
         }
-        Ok(Feed { connection: self, id, messages })
+        Ok(Feed { connection: self, id, messages, deferred: 0 })
     }
 
     fn handle(&self, body: Body) {
@@ -218,6 +218,8 @@ pub(crate) struct Feed {
     connection: Arc<FeedConnection>,
     id: u64,
     messages: mpsc::UnboundedReceiver<FeedMessage>,
+    /// Credit that the next call of [`Feed::next`] grants.
+    deferred: u64,
 }
 
 impl Feed {
@@ -227,7 +229,16 @@ impl Feed {
 
     /// Waits for the next message. `None`: the connection is lost.
     pub(crate) async fn next(&mut self) -> Option<FeedMessage> {
+        if self.deferred > 0 {
+            self.grant(self.deferred);
+            self.deferred = 0;
+        }
         self.messages.recv().await
+    }
+
+    /// As [`Feed::grant`], but only when the next message is awaited.
+    pub(crate) fn grant_later(&mut self, bytes: u64) {
+        self.deferred += bytes;
     }
 
     /// Grants credit: the serving node may send this many more bytes.

@@ -33,7 +33,7 @@ pub(crate) use serve::FeedServer;
 use crate::partition::PlacedBatch;
 
 /// Bytes of batches that may be in flight to a subscriber.
-const WINDOW_BYTES: u64 = 4 << 20;
+pub(crate) const WINDOW_BYTES: u64 = 4 << 20;
 /// Approximate bytes of batches in one message.
 const MESSAGE_BYTES: u64 = 256 << 10;
 /// Overhead of a batch, in bytes.

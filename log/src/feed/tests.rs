@@ -214,7 +214,7 @@ fn idle_subscriber_is_sent_at_most_its_window() {
         assert!(replicas.contains(&leader));
         let result = cluster.on(remote, async move |log: Log| {
             let id = log.find(TOPIC, 0).unwrap().id;
-            let mut feed = log.feeds().open(leader, id, 0).await.unwrap();
+            let mut feed = log.feeds().open(leader, id, 0, WINDOW_BYTES).await.unwrap();
             let mut received = Vec::new();
             for granted in [0, 0, 300_000, 1] {
                 world::sleep(Duration::from_secs(5)).await;
@@ -238,6 +238,29 @@ fn idle_subscriber_is_sent_at_most_its_window() {
             "the debt must be deducted from new credit: {received:?}"
         );
         assert_eq!(received[3], 0, "one byte of credit must not pay the debt: {received:?}");
+    });
+}
+
+#[test]
+fn subscriber_without_read_ahead_is_sent_only_what_it_awaits() {
+    let sim = Sim::seed(4);
+    sim.run(async {
+        let (cluster, _, remote) = cluster_of_six(&sim).await;
+        for _ in 0..3 {
+            cluster.append(TOPIC, 0, vec![NewRecord::new(vec![7; MESSAGE_BYTES as usize])]).await.unwrap();
+        }
+
+        let result = cluster.on(remote, async move |log: Log| {
+            let mut subscription = log.subscribe(TOPIC, 0, 0).unwrap().without_read_ahead();
+            while subscription.next_offset() < 3 {
+                let is_buffered = futures::FutureExt::now_or_never(subscription.next()).is_some();
+                assert!(!is_buffered, "offset {} was sent unasked", subscription.next_offset() - 1);
+
+                assert_eq!(subscription.next().await.unwrap().len(), 1);
+                world::sleep(Duration::from_secs(5)).await;
+            }
+        });
+        result.await.unwrap();
     });
 }
 
@@ -318,7 +341,8 @@ fn subscription_ends_with_its_topic_or_node() {
         let source = replicas[1];
         let opened = cluster.on(replicas[0], async move |log: Log| {
             let id = log.find(TOPIC, 0).unwrap().id;
-            let (opened, ()) = futures::join!(log.feeds().open(source, id, 0), async { log.feeds().stop() });
+            let (opened, ()) =
+                futures::join!(log.feeds().open(source, id, 0, WINDOW_BYTES), async { log.feeds().stop() });
             opened.map(drop).map_err(|error| error.to_string())
         });
         assert_eq!(opened.await.unwrap(), Err("this node is stopping".into()));

@@ -6,6 +6,7 @@ use crate::{
     cluster::NamedPartition,
     error::LogError,
     feed::{
+        WINDOW_BYTES,
         connection::{Feed, FeedMessage},
         cost,
     },
@@ -54,6 +55,7 @@ pub struct Subscription {
     attempt: usize,
     pauses: Backoff,
     lag_checks: Backoff,
+    reads_ahead: bool,
 }
 
 enum Source {
@@ -95,13 +97,30 @@ impl Subscription {
     pub(crate) fn new(log: Log, topic: String, partition: u32, id: PartitionId, next: Offset) -> Self {
         // Start at different replicas on different nodes, to spread the load.
         let attempt = log.node() as usize;
-        Subscription { log, topic, partition, id, next, source: None, attempt, pauses: PAUSES, lag_checks: LAG_CHECKS }
+        Subscription {
+            log,
+            topic,
+            partition,
+            id,
+            next,
+            source: None,
+            attempt,
+            pauses: PAUSES,
+            lag_checks: LAG_CHECKS,
+            reads_ahead: true,
+        }
     }
 
     /// Sets the pause before the next replica is tried when none is available: the first pause, which doubles, and the
     /// longest one. The default is 5 ms and 320 ms. A pause ends early when a node with a replica reconnects.
     pub fn with_retry_pauses(self, first: Duration, longest: Duration) -> Self {
         Subscription { pauses: Backoff::new(first, longest), ..self }
+    }
+
+    /// Lets another node send records only when [`Subscription::next`] asks for them. So the subscription holds none between its
+    /// calls, but needs a round trip for each.
+    pub fn without_read_ahead(self) -> Self {
+        Subscription { reads_ahead: false, ..self }
     }
 
     /// The offset of the next record. Subscribe here to resume after dropping this.
@@ -226,7 +245,9 @@ impl Subscription {
         self.attempt = answering.unwrap_or(self.attempt);
 
         let node = replica(self.attempt);
-        let feed = self.log.feeds().open(node, id, self.next).await;
+        // Any credit is good for one message.
+        let window = if self.reads_ahead { WINDOW_BYTES } else { 1 };
+        let feed = self.log.feeds().open(node, id, self.next, window).await;
         Ok(feed.map(|feed| Source::Remote(id, feed)).map_err(|error| SourceError::Lost(error.to_string())))
     }
 
@@ -275,7 +296,10 @@ impl Subscription {
         match heard {
             Select2::First(Some(FeedMessage::Batches(batches))) => {
                 let batches = accept(batches, next).map_err(|error| SourceError::Lost(error.to_string()))?;
-                feed.grant(cost(&batches));
+                match self.reads_ahead {
+                    true => feed.grant(cost(&batches)),
+                    false => feed.grant_later(cost(&batches)),
+                }
                 Ok(batches)
             }
             Select2::First(Some(FeedMessage::End(why))) => Err(SourceError::Lost(why)),

@@ -134,7 +134,11 @@ impl Source {
 
     fn follow(self, from: u64) -> Result<RecordStream, LogError> {
         let partition = self.partition;
-        let reader = Reader { subscription: self.log.subscribe(&self.topic, partition, from)?, source: self };
+        let subscription = self.log.subscribe(&self.topic, partition, from)?;
+        // Records that another node sent ahead would be in no share.
+        let subscription = if self.share.is_some() { subscription.without_read_ahead() } else { subscription };
+
+        let reader = Reader { subscription, source: self };
         let pages = stream::try_unfold(reader, |mut reader| async move {
             let Some(share) = reader.source.share.clone() else { return Ok(Some((reader.read().await?, reader))) };
 
@@ -176,7 +180,7 @@ impl Reader {
     async fn read_within(&mut self, share: &Share) -> Result<Page, LogError> {
         let Source { log, topic, partition, .. } = &self.source;
         let from = self.subscription.next_offset();
-        // A replica on another node sends its records unasked, so only local reads take a slot.
+        // A read from another node also waits for new records, so only local reads take a slot.
         let local = log.partition(topic, *partition).ok().filter(|_| self.subscription.source_node().is_none());
         let _slot = match local {
             Some(replica) if replica.wait_past(from).await.is_ok() => Some(share.read_slot().await),

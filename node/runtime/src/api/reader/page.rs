@@ -47,7 +47,7 @@ impl PageQuery<'_> {
 
     /// Waits for the first page with records from an offset on.
     pub(crate) async fn wait(&self, log: &Log, from: u64) -> Result<Page, LogError> {
-        let mut subscription = log.subscribe(self.topic, self.partition, from)?;
+        let mut subscription = log.subscribe(self.topic, self.partition, from)?.without_read_ahead();
         loop {
             let arrived = subscription.next().await?.into_iter();
             let records = Vec::from_iter(arrived.filter(|record| self.matches(record)).take(self.limit));
