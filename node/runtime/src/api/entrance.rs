@@ -49,6 +49,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(1);
 /// Cursors that one consumer may have in a partition, unless its principal may change all cursors.
 const CURSORS_PER_CONSUMER: u32 = 1000;
+/// This many bytes of metadata count as one more cursor.
+const METADATA_PER_CURSOR: usize = 256;
 
 /// Why a request of a client is refused.
 #[derive(Debug, thiserror::Error)]
@@ -448,7 +450,11 @@ impl Entrance<'_> {
         };
         let write = Write { kind: WriteKind::Cursor, topic, partition, bytes: name.len() + change.metadata_bytes() };
         let place = self.begin_write(write, MAX_WAIT).await?;
-        let _reserved = if change == CursorChange::Delete { None } else { self.reserve_cursor(cursor).await? };
+        let _reserved = if change == CursorChange::Delete {
+            None
+        } else {
+            self.reserve_cursor(cursor, change.metadata_bytes()).await?
+        };
 
         // Skipped without stored ids: this check would refuse a topic that this node does not know yet, whereas the log looks it up.
         if let CursorChange::Commit { offset, stored, .. } = change
@@ -469,30 +475,49 @@ impl Entrance<'_> {
         Ok(result)
     }
 
-    /// Refuses a new cursor if its consumer already has [`CURSORS_PER_CONSUMER`] cursors in the partition. Keep the result until the
-    /// cursor is created, so that concurrent requests count it. `None`: the cursor exists, or the sender has no limit.
-    pub(crate) async fn reserve_cursor(self, cursor: CursorPath<'_>) -> Result<Option<QuotaPermit>, LogError> {
+    /// Refuses a new cursor, or longer metadata, if its consumer would have more than [`CURSORS_PER_CONSUMER`] cursors in the
+    /// partition. Keep the result until the cursor is stored, so that concurrent requests count it. `None`: the cursor does not
+    /// grow, or the sender has no limit.
+    pub(crate) async fn reserve_cursor(
+        self,
+        cursor: CursorPath<'_>,
+        metadata_bytes: usize,
+    ) -> Result<Option<QuotaPermit>, LogError> {
         let CursorPath { topic, partition, name } = cursor;
         let log = self.shared.log()?;
-        if self.principal.may(Right::Cursor("*"))
-            || log.cursor(topic, partition, name, Consistency::Stale).await?.is_some()
-        {
+        if self.principal.may(Right::Cursor("*")) {
+            return Ok(None);
+        }
+
+        let old = log.cursor(topic, partition, name, Consistency::Stale).await?;
+        let growth =
+            cursor_weight(metadata_bytes).saturating_sub(old.map_or(0, |old| cursor_weight(old.metadata.len())));
+        if growth == 0 {
             return Ok(None);
         }
 
         let prefix = format!("{}/", consumer_of(name));
         let owner: Arc<str> = format!("{prefix}{topic}/{partition}").into();
-        let place = self.shared.new_cursors().take(&owner, 1);
+        let place = self.shared.new_cursors().take(&owner, growth);
         let being_created = self.shared.new_cursors().held_by(&owner);
 
         let next = log.cursors(topic, partition, &prefix, CURSORS_PER_CONSUMER, Consistency::Stale).await?;
-        let existing = next.iter().filter(|(other, _)| other.starts_with(&prefix)).count();
+        let own = next.iter().filter(|(other, _)| other.starts_with(&prefix));
+        let existing: usize = own.map(|(_, cursor)| cursor_weight(cursor.metadata.len())).sum();
         if existing + being_created <= CURSORS_PER_CONSUMER as usize {
             return Ok(place);
         }
+
+        let what = "cursors of one consumer (256 bytes of metadata count as one more)";
         let limit = CURSORS_PER_CONSUMER.into();
-        Err(LogError::TooMany { what: "cursors of one consumer", partition: format!("{topic}/{partition}"), limit })
+        Err(LogError::TooMany { what, partition: format!("{topic}/{partition}"), limit })
     }
+}
+
+/// As how many cursors one with this much metadata counts.
+fn cursor_weight(metadata_bytes: usize) -> usize {
+    // The log refuses longer metadata, with a better error.
+    1 + metadata_bytes.min(4096) / METADATA_PER_CURSOR
 }
 
 /// Checks the name of a topic. The internal topics of the nodes, which begin with `_`, pass too.

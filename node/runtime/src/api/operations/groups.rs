@@ -339,7 +339,7 @@ async fn reset(
     let mut places = Vec::new();
     for new in resets.iter().filter(|reset| reset.before.is_none()) {
         let cursor = entrance::CursorPath { topic: &new.topic, partition: new.partition, name };
-        places.push(call.entrance().reserve_cursor(cursor).await?);
+        places.push(call.entrance().reserve_cursor(cursor, 0).await?);
     }
     if !dry_run {
         groups.reset(name, &resets).await.map_err(|error| problem(error, name))?;

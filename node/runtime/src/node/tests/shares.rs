@@ -116,6 +116,31 @@ async fn writes_wait_for_the_windows_of_their_sender_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn metadata_counts_against_the_limit_of_cursors() {
+    let running = Settings::new().start().await;
+    let log = running.node.log();
+    log.create_topic(NewTopic::new("clicks", 1)).await.expect("a new topic");
+    log.append_to("clicks", 0, vec![NewRecord::new("x")]).await.expect("it has a leader");
+    let put = async |number: u32, bytes: usize| {
+        let request = format!("PUT /_corduroy/topics/clicks/partitions/0/cursors/ada%2F{number}");
+        let body = format!(r#"{{"offset":0,"metadata":"{}"}}"#, "x".repeat(bytes));
+        ask(&running, &["read:clicks"], &request, &body).await
+    };
+
+    // Each counts as 17.
+    for number in 0..58 {
+        assert!(put(number, 4096).await.starts_with("200"), "{number}");
+    }
+    assert!(put(58, 0).await.starts_with("200"));
+    for number in [58, 59] {
+        let refused = put(number, 4096).await;
+        assert!(refused.contains("1000 cursors of one consumer"), "{refused}");
+    }
+    assert!(put(0, 4096).await.starts_with("200"), "it does not grow");
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stream_counts_the_records_that_its_client_has_not_taken() {
     let running = Settings::new().start().await;
     let log = running.node.log();
