@@ -142,6 +142,7 @@ async fn search(
         limit: limit.rows()? as usize,
         consistency: call.consistency_without_session(),
     };
+    let _slot = call.entrance().begin_read(&topic).await?;
     let found = Box::pin(search.run(log)).await;
 
     call.entrance().count_read(&Vec::from_iter(found.records.iter().map(|found| found.record.clone())));
