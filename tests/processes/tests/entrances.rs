@@ -3,9 +3,12 @@
 mod clients;
 
 use self::clients::{Entrance, TestNode};
+use crate::harness::TEST_TIMEOUT;
+use corduroy_kafka::codec::Code;
 use corduroy_log::{Consistency, NewRecord, NewTopic};
 use futures::future::join_all;
 use std::fs;
+use tokio::time::timeout;
 
 /// The partition that has three records from the start. No case appends to it.
 const FILLED: u32 = 3;
@@ -218,8 +221,37 @@ fn describe(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn revocation_stops_a_kafka_request_between_its_batches() {
+    const PARTITIONS: u32 = 32;
+
+    // Each batch fills the window of its sender, so the next one waits until it is committed.
+    let node = TestNode::start("in_flight = '256KiB'\nnode_in_flight = '256KiB'").await;
+    node.create_topic(NewTopic::new("clicks", PARTITIONS)).await;
+    let produce = node.produce_to_each("clicks", PARTITIONS, vec![NewRecord::new(vec![7; 10_000]); 7]);
+
+    let log = node.log();
+    let has_records = |index: &u32| log.partition("clicks", *index).unwrap().applied_offset() > 0;
+    let stored = || (0..PARTITIONS).filter(has_records).count();
+    let revoke = async {
+        log.subscribe("clicks", 0, 0).unwrap().next().await.unwrap();
+        log.revoke_access(OWNER).await.unwrap();
+        while log.access_grant(OWNER).is_some() {
+            tokio::task::yield_now().await;
+        }
+        stored()
+    };
+    let (codes, stored_before) = timeout(TEST_TIMEOUT, async { tokio::join!(produce, revoke) }).await.unwrap();
+
+    // One batch may have been in flight, or about to be submitted.
+    assert!(stored() <= stored_before + 1, "{stored_before} before the revocation: {codes:?}");
+    assert_eq!(codes.iter().filter(|code| **code == Code::NONE).count(), stored(), "{codes:?}");
+    assert!(codes.iter().skip(stored() + 1).all(|code| *code == Code::TOPIC_AUTHORIZATION_FAILED), "{codes:?}");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_request_has_the_same_result_at_every_entrance() {
-    let node = TestNode::start().await;
+    let node = TestNode::start("").await;
     node.create_topic(NewTopic { key_index: true, ..NewTopic::new("keyed", 4) }).await;
     for entrance in Entrance::ALL {
         node.create_topic(NewTopic::new(entrance.topic(), 4)).await;

@@ -31,6 +31,8 @@ use tokio::{
 const CLUSTER: &str = "01920000-0000-7000-8000-000000000001";
 /// A note whose decision takes three seconds.
 const SLOW_NOTE: &str = "slow";
+/// A note that sets a timer.
+const REMINDER: &str = "remind me";
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Stores a text for each key. An empty one is a fault. `N` selects its name and sources.
@@ -65,6 +67,7 @@ impl<const N: usize> Service for Notes<N> {
     fn decide(&self, _: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
         match input.command.as_str() {
             "" => cx.fault("an empty note"),
+            REMINDER => cx.timer("secret name").after(DAY, "secret text".to_owned()),
             SLOW_NOTE => std::thread::sleep(Duration::from_secs(3)),
             _ => cx.emit(input.command.clone()),
         }

@@ -60,13 +60,14 @@ pub struct TestNode {
 }
 
 impl TestNode {
-    pub async fn start() -> Self {
+    /// `limits`: further lines of that section of the configuration.
+    pub async fn start(limits: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ports = free_ports();
         let key = ClusterKey::generate([7; 16]);
         key.create(&dir.path().join("cluster.key")).unwrap();
         let sources = ConfigSources { file: Some(dir.path().join("node.toml")), ..ConfigSources::default() };
-        fs::write(dir.path().join("node.toml"), configuration(dir.path(), ports)).unwrap();
+        fs::write(dir.path().join("node.toml"), configuration(dir.path(), ports, limits)).unwrap();
 
         let kafka = KafkaConfig { listen: free_port().unwrap(), advertise: None, auto_create_partitions: 0 };
         let builder = Node::builder().config(NodeConfig::load(&sources).unwrap());
@@ -233,6 +234,20 @@ impl TestNode {
         Some(if code == Code::NONE { Ok(read) } else { Err(format!("`{}`", name_of(code))) })
     }
 
+    /// Sends one Kafka request with the same records for each partition of a topic. Returns their errors.
+    pub async fn produce_to_each(&self, topic: &str, partitions: u32, records: Vec<NewRecord>) -> Vec<Code> {
+        let records = Vec::from_iter((0..).zip(records).map(|(offset, record)| record.at(offset, Timestamp(0))));
+        let mut encoded = Vec::new();
+        batch::encode(&records, None, usize::MAX, &mut encoded);
+
+        let partitions =
+            (0..partitions).map(|index| kafka::ProducePartition { index, records: encoded.clone().into() });
+        let topics = vec![kafka::Topic { name: topic.into(), partitions: partitions.collect() }];
+        let mut client = KafkaClient::connect(self.kafka, &self.owner).await;
+        let response = client.ask(kafka::Produce { topics, timeout_ms: 60_000, ..Default::default() }).await;
+        response.topics[0].partitions.iter().map(|result| result.error).collect()
+    }
+
     fn command_line(&self, sender: &Credentials, topic: &str, action: Action) -> Answer {
         let mut command = corduroy();
         let filled = format!("{topic}/{FILLED}");
@@ -268,13 +283,13 @@ fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn configuration(dir: &Path, ports: Ports) -> String {
+fn configuration(dir: &Path, ports: Ports, limits: &str) -> String {
     let [http, grpc, peer, admin] = [ports.http, ports.grpc, ports.peer, ports.admin].map(address);
     let addresses = format!("http = '{http}'\ngrpc = '{grpc}'\npeer = '{peer}'\nadmin = '{admin}'");
     let dir = dir.display();
     format!(
         "node_id = 1\ndata = '{dir}/data'\ncluster_key = '{dir}/cluster.key'\n[listen]\n{addresses}\n\
-         [limits]\nrecord = '{RECORD_BYTES}B'\nbatch = '256KiB'\nsegment = '8MiB'\n[[nodes]]\nid = 1\n{addresses}\n"
+         [limits]\nrecord = '{RECORD_BYTES}B'\nbatch = '256KiB'\nsegment = '8MiB'\n{limits}\n[[nodes]]\nid = 1\n{addresses}\n"
     )
 }
 

@@ -1,12 +1,14 @@
 //! The settings of a node with a cluster key.
 use super::*;
 use crate::security::audit;
-use corduroy_client::Admin;
+use corduroy_client::{Admin, FORWARD_TO};
+use corduroy_proto::v1::{ReadRequest, log_client::LogClient};
 use corduroy_tls::{Addresses, ClientTls, ClusterKey, Connector, Credentials, Protocol, save_secret};
 use tokio_rustls::{
     TlsAcceptor, TlsConnector,
     rustls::{ClientConfig, RootCertStore, ServerConfig, crypto},
 };
+use tonic::{Code, Request, transport::Endpoint};
 use tower::ServiceExt as _;
 
 #[expect(deprecated, reason = "the provider of all connections")]
@@ -63,6 +65,48 @@ pub(super) async fn access() {
     let responses = join_all((0..10).map(|_| send(unfinished.clone()))).await.into_iter().map(receive);
     assert_eq!(futures::future::select_all(responses).await.0, "");
     running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refusal_of_a_forwarded_call_is_audited_once() {
+    let (settings, root) = secured();
+    let key = settings.path("cluster.key");
+    let first = settings.start().await;
+    let contact = first.node.log().nodes().remove(0).peer;
+    let settings = secured().0.with("cluster_key", text(&key)).with("id", "");
+    let second = settings.with("join", contact).with("address", address()).start().await;
+    let target = || first.node.log().nodes().into_iter().find(|node| node.id != 1 && !node.grpc.is_empty());
+    until("the first node knows the second", || target().is_some()).await;
+
+    let admin = Admin::with_credentials(root, DAY).expect("valid credentials");
+    let eve = admin.create_access("eve", &["read:other".into()], None).await.expect("created");
+    let endpoint = Endpoint::from_shared(format!("http://{}", first.node.shared.config().listen.grpc));
+    let connector = Connector::new(ClientTls::new(&eve).ok(), Protocol::Grpc, DAY);
+    let channel = endpoint.expect("an address").connect_with_connector(connector).await.expect("the port is open");
+    let read = || {
+        let mut request = Request::new(ReadRequest { topic: "notes".into(), ..ReadRequest::default() });
+        let metadata = request.metadata_mut();
+        metadata.insert("authorization", format!("Bearer {}", eve.token.as_str()).parse().expect("ASCII"));
+        metadata.insert(FORWARD_TO, target().expect("it is known").grpc.parse().expect("ASCII"));
+        request
+    };
+
+    // At first, the second node may not be able to check tokens.
+    let mut client = LogClient::new(channel);
+    let refused = async {
+        while client.read(read()).await.expect_err("she has no right").code() != Code::PermissionDenied {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(Duration::from_secs(30), refused).await.expect("the second node refuses the call");
+
+    let refusals = |running: &Running| {
+        let counted = running.node.shared.guard().audit.take_counted().into_iter();
+        let of_eve = counted.filter(|record| record.principal == "eve" && record.outcome == audit::Outcome::Refused);
+        of_eve.map(|record| record.count).sum::<u64>()
+    };
+    assert_eq!([&first, &second].map(refusals), [0, 1]);
+    tokio::join!(first.stop(), second.stop());
 }
 
 pub(super) async fn own_certificate() {

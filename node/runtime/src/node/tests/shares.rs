@@ -52,6 +52,25 @@ async fn operator_sees_keys_and_inputs_only_with_the_right_to_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn operator_sees_keys_of_timers_only_with_the_right_to_read() {
+    let running = Settings::new().start().await;
+    running.send("secret", REMINDER).await.expect("it sets a timer");
+
+    let list = ask(&running, &["operate"], "GET /_corduroy/timers", "").await;
+    let id = list.split_once(r#""id":""#).and_then(|(_, rest)| rest.split('"').next()).expect("it is listed");
+    for path in ["", "?key=secret", &format!("/{id}")] {
+        let request = format!("GET /_corduroy/timers{path}");
+        let hidden = ask(&running, &["operate"], &request, "").await;
+        assert!(hidden.starts_with("200") && !hidden.contains("secret"), "{hidden}");
+        assert_eq!(hidden.contains("(needs read:notes)"), path != "?key=secret", "{hidden}");
+
+        let shown = ask(&running, &["operate", "read:notes"], &request, "").await;
+        assert!(shown.contains(r#""key":"secret""#) && shown.contains("secret name"), "{shown}");
+    }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn concurrent_commits_and_resets_keep_the_limit_of_cursors() {
     let running = Settings::new().start().await;
     let log = running.node.log();
