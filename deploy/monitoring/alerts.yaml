@@ -44,6 +44,13 @@ groups:
           summary: "A disk has damaged data that is not repaired"
           description: "`status` names the cause, and what helps."
 
+      - alert: CorduroyDataDirectory
+        expr: max by (job) (corduroy_condition{condition="data-directory"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The data directory of a running node is deleted, replaced or not writable"
+          description: "`status` names the cause, and what helps."
+
       - alert: CorduroyNodeNotReady
         expr: max by (job) (corduroy_condition{condition="node-not-ready"}) > 0
         for: 5m
@@ -179,6 +186,14 @@ groups:
           summary: "A view fails, or is being rebuilt"
           description: "`status` names the cause, and what helps."
 
+      - alert: CorduroyMissingSource
+        expr: max by (job) (corduroy_condition{condition="missing-source"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A service or a projection reads a topic that does not exist"
+          description: "`status` names the cause, and what helps."
+
       - alert: CorduroyConsumerMissedRecords
         expr: max by (job) (corduroy_condition{condition="consumer-missed-records"}) > 0
         labels: { severity: warning }
@@ -266,6 +281,30 @@ groups:
           summary: "An aggregate has a quarter of its limit"
           description: "`status` names the cause, and what helps."
 
+      - alert: CorduroyClientsRefused
+        expr: max by (job) (corduroy_condition{condition="clients-refused"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node keeps refusing clients, because a port, a share or a queue is full"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyFileLimit
+        expr: max by (job) (corduroy_condition{condition="file-limit"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node has 80 % of the open files that it may have"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyMemoryLimit
+        expr: max by (job) (corduroy_condition{condition="memory-limit"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node has 80 % of the memory that its cgroup allows"
+          description: "`status` names the cause, and what helps."
+
       - alert: CorduroyPartitionMismatch
         expr: max by (job) (corduroy_condition{condition="partition-mismatch"}) > 0
         for: 1m
@@ -274,12 +313,28 @@ groups:
           summary: "A service is declared with another number of partitions than its topic has"
           description: "`status` names the cause, and what helps."
 
+      - alert: CorduroyMissingKafkaPort
+        expr: max by (job) (corduroy_condition{condition="missing-kafka-port"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Only some nodes have a Kafka port"
+          description: "`status` names the cause, and what helps."
+
       - alert: CorduroyWrongClock
         expr: max by (job) (corduroy_condition{condition="wrong-clock"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The clock of a node is wrong, so the node cannot lead"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyLogTimeAhead
+        expr: max by (job) (corduroy_condition{condition="log-time-ahead"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The log time of a partition is more than a minute ahead of the clocks"
           description: "`status` names the cause, and what helps."
 
       - alert: CorduroyClusterKey

@@ -1,7 +1,13 @@
 //! Reports refused connections and new nodes to the application, and limits the warnings about refusals.
 use crate::id::NodeId;
 use openraft_rt::Instant;
-use std::{fmt, io, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fmt, io,
+    net::IpAddr,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 type Record = dyn Fn(ConnectionEvent<'_>) + Send + Sync;
 
@@ -58,6 +64,28 @@ impl ConnectionAudit {
 impl fmt::Debug for ConnectionAudit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.0.is_some() { "ConnectionAudit(..)" } else { "ConnectionAudit(ignored)" })
+    }
+}
+
+/// Different causes that [`Refusals`] holds, at most.
+const MAX_CAUSES: usize = 100;
+
+/// Collects why a node refuses clients for lack of a resource, until its monitoring takes the causes. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Refusals(Arc<Mutex<BTreeSet<String>>>);
+
+impl Refusals {
+    /// Records a refusal. `cause`: a clause that is the same for all refusals of its kind, such as `port 8001 is full`.
+    pub fn record(&self, cause: String) {
+        let mut causes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if causes.len() < MAX_CAUSES {
+            causes.insert(cause);
+        }
+    }
+
+    /// Removes and returns the causes that were recorded since the last call.
+    pub fn take(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

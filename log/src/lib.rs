@@ -101,7 +101,7 @@ pub use self::{
     address::NodeAddress,
     cluster::{CLUSTER_TOPIC, Move},
     config::{Config, JoinedNode},
-    connection_audit::{ConnectionAudit, ConnectionEvent},
+    connection_audit::{ConnectionAudit, ConnectionEvent, Refusals},
     error::{FreeSpace, LogError, OpenError, Scope},
     halt::Halt,
     id::{ClusterId, LogId, NodeId, Offset, PartitionId, Term, Vote},

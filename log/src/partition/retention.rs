@@ -231,8 +231,14 @@ impl Partition {
             return Some(RetentionDelay::UnconfirmedTime);
         }
 
-        let ahead = Duration::from_micros(applied.time().0.saturating_sub(now.estimate.0));
-        (ahead > MAX_AHEAD).then_some(RetentionDelay::Clock(ahead))
+        self.log_time_ahead().map(RetentionDelay::Clock)
+    }
+
+    /// How far the log time is ahead of the clocks, because they were wrong earlier or are now. `None`: at most a minute.
+    pub fn log_time_ahead(&self) -> Option<Duration> {
+        let now = self.core.host.vitals.time().estimate;
+        let ahead = Duration::from_micros(self.core.applied.time().0.saturating_sub(now.0));
+        (ahead > MAX_AHEAD).then_some(ahead)
     }
 
     /// Whether the last records do not age yet, because no batch has followed them whose time a majority of the clocks confirms.

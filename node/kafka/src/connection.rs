@@ -343,7 +343,7 @@ async fn answer(cx: &mut Context, remembered: &mut Remembered, mut request: Requ
         _ => {}
     }
     let is_member = matches!(request, Request::JoinGroup(_) | Request::SyncGroup(_));
-    let begin_wait = || cx.session.share().begin_wait(WAITS_OF_MEMBER).ok_or(NoResponse::TooManyWaits);
+    let begin_wait = || cx.session.entrance().begin_wait(WAITS_OF_MEMBER).ok_or(NoResponse::TooManyWaits);
     let _waiting = is_member.then(begin_wait).transpose()?;
 
     let header = &cx.header;

@@ -173,7 +173,7 @@ async fn wait(
     deadline: Instant,
 ) -> Result<(), NoResponse> {
     let mut next_check = Instant::now() + CHECK_INTERVAL;
-    let Some(_waiting) = cx.session.share().begin_wait(readings.len().max(1)) else {
+    let Some(_waiting) = cx.session.entrance().begin_wait(readings.len().max(1)) else {
         // The sender has used up its share. It would repeat the fetch at once, so the response is delayed.
         sleep_until(deadline.min(next_check)).await;
         return Ok(());

@@ -6,7 +6,7 @@
 //! has the highest product of memory and age.
 //!
 //! **Invariant**: a connection that is signed in is never closed for another one.
-use crate::connection_audit::RefusalCounter;
+use crate::connection_audit::{RefusalCounter, Refusals};
 use futures::task::AtomicWaker;
 use std::{
     collections::HashMap,
@@ -67,6 +67,7 @@ pub(super) struct Port {
     pub(super) free: Arc<Semaphore>,
     /// Number of connections by the names of their clients.
     signed_in: Mutex<HashMap<String, usize>>,
+    pub(super) refusals: Refusals,
 }
 
 #[derive(Debug, Default)]
@@ -197,8 +198,8 @@ impl Table {
 }
 
 impl Port {
-    pub(super) fn new(limit: usize) -> Arc<Self> {
-        Arc::new(Port { limit, free: Arc::new(Semaphore::new(limit)), signed_in: Mutex::default() })
+    pub(super) fn new(limit: usize, refusals: Refusals) -> Arc<Self> {
+        Arc::new(Port { limit, free: Arc::new(Semaphore::new(limit)), signed_in: Mutex::default(), refusals })
     }
 
     fn enter(&self, name: &str) -> bool {
@@ -207,6 +208,8 @@ impl Port {
         let is_fair = is_fair_share(own, counts.values().sum::<usize>() + 1, self.limit);
         if is_fair {
             counts.insert(name.to_owned(), own);
+        } else {
+            self.refusals.record(format!("{name:?} has used up its share of the connections of a port"));
         }
         is_fair
     }
@@ -239,7 +242,8 @@ impl Usage {
 
 impl Default for ClientConnection {
     fn default() -> Self {
-        let connection = ClientConnection::new(None, Port::new(1), AnonymousMemory::new(usize::MAX));
+        let connection =
+            ClientConnection::new(None, Port::new(1, Refusals::default()), AnonymousMemory::new(usize::MAX));
         connection.sign_in("");
         connection
     }

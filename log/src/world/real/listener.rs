@@ -3,7 +3,7 @@
 //!
 //! These limits hold for every port of a node, with any protocol, with and without TLS.
 use super::connection::{AnonymousMemory, ClientConnection, GRACE, Port, Side, network};
-use crate::connection_audit::RefusalCounter;
+use crate::connection_audit::{RefusalCounter, Refusals};
 use rustix::process::{Resource, getrlimit};
 use std::{
     io::{self, IoSlice},
@@ -41,6 +41,8 @@ pub struct ConnectionLimits {
     pub start_timeout: Duration,
     /// Time for a client to accept a part of the data that waits for it.
     pub write_timeout: Duration,
+    /// Learns when connections wait or are refused because of these limits, or those of the system.
+    pub refusals: Refusals,
 }
 
 /// Listens on a TCP port. At the limit, a new connection takes the place of one whose client has not signed in, or waits.
@@ -75,6 +77,7 @@ impl Default for ConnectionLimits {
             anonymous: None,
             start_timeout: Duration::from_secs(10),
             write_timeout: Duration::from_secs(30),
+            refusals: Refusals::default(),
         }
     }
 }
@@ -84,7 +87,7 @@ impl LimitedListener {
         LimitedListener {
             listener,
             write_timeout: limits.write_timeout,
-            port: Port::new(limits.connections),
+            port: Port::new(limits.connections, limits.refusals),
             has_sign_in: limits.anonymous.is_some(),
             memory: limits.anonymous.unwrap_or_else(|| AnonymousMemory::new(usize::MAX)),
             waiting: None,
@@ -100,6 +103,7 @@ impl LimitedListener {
             }
 
             if self.port.free.available_permits() == 0 {
+                self.record_refusal("is full of connections");
                 self.memory.make_room(&self.port);
             }
             let Ok(Ok(permit)) = timeout(GRACE / 10, self.port.free.clone().acquire_owned()).await else { continue };
@@ -127,10 +131,16 @@ impl LimitedListener {
                 },
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
+                    self.record_refusal(&format!("cannot accept connections: {error}"));
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
         }
+    }
+
+    fn record_refusal(&self, predicate: &str) {
+        let number = self.listener.local_addr().map_or(0, |address| address.port());
+        self.port.refusals.record(format!("port {number} {predicate}"));
     }
 }
 

@@ -21,6 +21,7 @@ use crate::{
     security::{
         access::{
             AccessDenied, Principal, QuotaPermit, Right, Share, Slot, Write, WriteKind, WritePermit, consumer_of,
+            describe_used_share,
         },
         authentication::RequestAudit,
     },
@@ -224,6 +225,15 @@ impl Entrance<'_> {
     /// Runs a future in the [turns](Share::in_turns) of the sender.
     pub(crate) async fn in_turns<F: Future>(self, future: F) -> F::Output {
         if self.principal.name().is_empty() { future.await } else { self.share().in_turns(future).await }
+    }
+
+    /// As [`Share::begin_wait`], and records a refusal for `status`.
+    pub fn begin_wait(self, partitions: usize) -> Option<QuotaPermit> {
+        let permit = self.share().begin_wait(partitions);
+        if permit.is_none() {
+            self.shared.registry().refusals.record(describe_used_share(self.principal.name(), "waiting calls"));
+        }
+        permit
     }
 
     /// Waits until the sender may read a page of records, and then checks its right. The records must exist already.

@@ -53,12 +53,14 @@ impl Shared {
         let guard = Arc::new(Guard::new(life.clone(), keys, audit));
         let monitor = Arc::new(Monitor::new(guard.clone(), services.clone(), metrics));
 
+        let refusals = services.registry.refusals.clone();
+        let shares =
+            Shares::new(usize::try_from(life.config.client_bytes).unwrap_or(usize::MAX), &life.config.log.limits);
+        shares.memory().report_to(refusals.clone(), "memory for clients");
+
         Shared(Arc::new(Inner {
-            connection_limits: life.config.connection_limits(),
-            shares: Shares::new(
-                usize::try_from(life.config.client_bytes).unwrap_or(usize::MAX),
-                &life.config.log.limits,
-            ),
+            connection_limits: ConnectionLimits { refusals, ..life.config.connection_limits() },
+            shares,
             life,
             guard,
             monitor,

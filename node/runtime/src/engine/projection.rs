@@ -254,6 +254,7 @@ where
     F: Future<Output = Result<P, ProjectionError>> + Send,
 {
     let errors = metrics::counter!(PROJECTION_ERRORS.name, "projection" => P::NAME);
+    services.loops().add_projection(P::NAME, P::Source::NAME);
     async move {
         let mut pauses = PAUSES;
         loop {

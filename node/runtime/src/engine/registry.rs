@@ -22,7 +22,7 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_log::{
-    Calls, Config, Env, Log, LogError, MachineFactory, Member, MemberState, NewTopic, Readiness,
+    Calls, Config, Env, Log, LogError, MachineFactory, Member, MemberState, NewTopic, Readiness, Refusals,
     backup::{BackupError, BackupReplay, Progress},
     check_name, check_topic_name, world,
 };
@@ -63,6 +63,8 @@ pub struct Registry {
     pub(crate) config: ServiceConfig,
     pub(crate) max_ages: BTreeMap<&'static str, Duration>,
     pub(crate) loops: LoopMonitor,
+    /// Why this node refuses clients. Its ports record their causes here, too.
+    pub(crate) refusals: Refusals,
     pub(crate) watchdog: Arc<Watchdog>,
     /// Names of the services that this node runs.
     enabled: Arc<OnceLock<Vec<&'static str>>>,

@@ -31,3 +31,6 @@ pub(crate) mod watch_errors;
 
 // The task that keeps the history of sizes, elections and backups.
 pub(crate) mod watch_history;
+
+// The task that measures open files, memory, the data directory and refusals.
+pub(crate) mod watch_process;

@@ -25,7 +25,7 @@ use crate::{
         projection::{self, ConsumerOffset, DataDir, Projection, ProjectionError},
         registry::Registry,
     },
-    monitoring::{watch_errors, watch_history},
+    monitoring::{watch_errors, watch_history, watch_process},
     node::join::Ports,
     program,
     security::{audit::AuditQueue, audit_writer, keys::Security},
@@ -511,6 +511,7 @@ impl Node {
 
         spawn_infallible(&mut servers, watch_errors::watch(shared.monitor().clone()));
         spawn_infallible(&mut servers, watch_history::watch(shared.monitor().clone()));
+        spawn_infallible(&mut servers, watch_process::watch(shared.monitor().clone()));
         if let Some(security) = security {
             spawn_fallible(&mut servers, cluster_key::watch(shared.monitor().clone(), security));
             spawn_infallible(&mut servers, audit_writer::write(shared.guard().clone(), actions));

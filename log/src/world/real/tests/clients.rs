@@ -62,13 +62,17 @@ async fn pair(listener: &mut ClientListener, client: &Client, sent: &[u8]) -> (B
 #[tokio::test]
 async fn connection_beyond_the_limit_waits_until_another_closes() {
     let limits = ConnectionLimits { connections: 1, start_timeout: SHORT, ..ConnectionLimits::default() };
+    let refusals = limits.refusals.clone();
     let (mut listener, client) = listen(Protocol::Http1, false, limits).await;
+    let is_full = format!("port {} is full of connections", client.address.port());
     let _silent = client.connect(b"").await.unwrap();
     let mut client = client.connect(b"").await.unwrap();
     let mut first = within(listener.accept()).await;
+    assert!(refusals.take().is_empty());
     timeout(SHORT, listener.accept()).await.expect_err("one connection is open");
     let closed = within(first.read_u8()).await.expect_err("the client sends nothing");
     assert_eq!(closed.kind(), io::ErrorKind::TimedOut);
+    assert_eq!(Vec::from_iter(refusals.take()), [is_full]);
     drop(first);
 
     client.write_all(b"x").await.unwrap();
@@ -200,7 +204,8 @@ async fn strangers_do_not_lock_out_a_client_with_their_address() {
 #[test]
 fn address_with_the_most_memory_loses_a_connection() {
     let memory = AnonymousMemory::new(1 << 20);
-    let open = |address: &str| ClientConnection::new(address.parse().ok(), Port::new(9), memory.clone());
+    let open =
+        |address: &str| ClientConnection::new(address.parse().ok(), Port::new(9, Default::default()), memory.clone());
     let all = ["10.0.0.1", "2001:db8::1", "2001:db8::2"].map(open);
     let _charges = [all[0].charge(400 << 10), all[1].charge(300 << 10), all[2].charge(300 << 10)];
     assert!(!all[0].is_closed() && all[1].is_closed() != all[2].is_closed());
@@ -209,7 +214,7 @@ fn address_with_the_most_memory_loses_a_connection() {
 
 #[test]
 fn anonymous_request_never_closes_the_connection_of_a_proxy() {
-    let proxy = ClientConnection::new(None, Port::new(9), AnonymousMemory::new(1 << 20));
+    let proxy = ClientConnection::new(None, Port::new(9, Default::default()), AnonymousMemory::new(1 << 20));
     assert!(proxy.sign_in("ada"));
     let first = proxy.charge(100 << 10).expect("an eighth is free");
     assert!(proxy.charge(100 << 10).is_none() && !first.add(1 << 20) && !proxy.is_closed());
@@ -219,7 +224,7 @@ fn anonymous_request_never_closes_the_connection_of_a_proxy() {
 
 #[test]
 fn each_client_leaves_connections_to_others() {
-    let port = Port::new(64);
+    let port = Port::new(64, Default::default());
     let open = || ClientConnection::new(None, port.clone(), AnonymousMemory::new(usize::MAX));
     let take_all = |name| std::iter::repeat_with(open).take_while(|new| new.sign_in(name)).collect::<Vec<_>>();
     let taken = ["ada", "bob", "eve"].map(take_all);

@@ -270,7 +270,7 @@ impl log_server::Log for LogApi {
             history(start.topic_id, start.restore_id),
         )?;
 
-        let waiting = caller.entrance().share().begin_wait(1);
+        let waiting = caller.entrance().begin_wait(1);
         let waiting = waiting.ok_or_else(|| Failure::not_signed_in(NotSignedIn::OverQuota).into_status())?;
         let subscriber = subscribe::Subscriber { caller, requests, memory, _waiting: waiting };
         let messages = subscribe::serve(self.shared.clone(), subscriber, partition, start, restore_id);

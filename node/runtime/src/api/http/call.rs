@@ -486,7 +486,7 @@ impl Call {
         on_trim: OnTrim,
     ) -> Result<RecordStream, Problem> {
         let share = self.entrance().share();
-        let waiting = share.begin_wait(partitions.len()).ok_or(NotSignedIn::OverQuota)?;
+        let waiting = self.entrance().begin_wait(partitions.len()).ok_or(NotSignedIn::OverQuota)?;
         let records = follow::follow_within(Some(&share), self.log()?, topic, partitions, from, on_trim);
         let records = records.map_err(|error| Problem::of_read(&error, topic))?;
         Ok(records

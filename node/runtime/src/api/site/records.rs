@@ -299,7 +299,7 @@ async fn read(
     drop(slot);
 
     if page.records.is_empty() && page.next >= end && wait > 0 {
-        let _waiting = entrance.share().begin_wait(1).ok_or(NotSignedIn::OverQuota)?;
+        let _waiting = entrance.begin_wait(1).ok_or(NotSignedIn::OverQuota)?;
         let empty = Page { records: Vec::new(), next: page.next };
         page = tokio::select! {
             biased;

@@ -323,6 +323,11 @@ impl Services {
             log.recorder().counter(&COMMANDS, &[service, outcome]).increment(1);
             log.timer(&COMMAND_SECONDS, service).record(began.elapsed());
         }
+
+        if let Err(CommandError::Busy(why) | CommandError::Quota(why, _)) = &answer {
+            let sender = options.principal.as_ref().map_or_else(String::new, |name| format!(" of {name:?}"));
+            self.registry.refusals.record(format!("commands{sender} are not executed: {why}"));
+        }
         answer
     }
 

@@ -47,6 +47,8 @@ pub struct LoopMonitor {
     failed_at: Arc<Mutex<BTreeMap<String, Instant>>>,
     /// Reports of missed events that have not become alerts yet: the service, and the text.
     missed: Arc<Mutex<Vec<(&'static str, String)>>>,
+    /// The topic that each projection reads, by its name.
+    projections: Arc<Mutex<BTreeMap<&'static str, &'static str>>>,
 }
 
 /// Status of one loop.
@@ -130,10 +132,20 @@ impl LoopMonitor {
     }
 
     /// The names of the loops that have failed in the last two minutes.
-    pub(crate) fn failed_loops(&self) -> Vec<String> {
+    pub fn failed_loops(&self) -> Vec<String> {
         let mut failed_at = self.failed_at.lock().expect("the lock is not poisoned");
         failed_at.retain(|_, at| at.elapsed() < FAILURE_MEMORY);
         failed_at.keys().cloned().collect()
+    }
+
+    /// Lists a projection of this node with the topic that it reads.
+    pub(crate) fn add_projection(&self, name: &'static str, source: &'static str) {
+        self.projections.lock().expect("the lock is not poisoned").insert(name, source);
+    }
+
+    /// The topic that each projection reads, by its name.
+    pub(crate) fn projections(&self) -> BTreeMap<&'static str, &'static str> {
+        self.projections.lock().expect("the lock is not poisoned").clone()
     }
 
     /// Raises an alert, because a loop of a service has missed events that the retention of their topic deleted.

@@ -3,6 +3,8 @@
 //! - `consumers`: the lag of the cursors and services whose partitions it leads, and of the consumers that it runs.
 //! - `growth`: the growth of its topics, and when its disk will be full.
 //! - `history`: the elections that it has seen and the backups that it was told of, in a file.
+//! - `process`: its open files, its memory and its data directory.
+//! - `refusals`: the causes for which it keeps refusing clients.
 //!
 //! `crate::monitoring::status` merges the answers of all nodes.
 //!
@@ -10,13 +12,19 @@
 mod consumers;
 mod growth;
 mod history;
+mod process;
+mod refusals;
 
-pub(crate) use self::history::replace_file;
+pub(crate) use self::{
+    history::replace_file,
+    process::{DataDirectory, ProcessState},
+};
 
 use self::{
     consumers::Consumers,
     growth::{Growth, TopicLimits},
     history::History,
+    refusals::RecentRefusals,
 };
 use crate::{
     engine::{calls::Services, host::Backlog, leader::executor::aggregate_limit, registry::Registry},
@@ -24,7 +32,7 @@ use crate::{
     telemetry::catalog::COMMAND_SECONDS,
 };
 use corduroy_log::{
-    LimitUsage, Log, Partition, PartitionId, RetentionDelay,
+    LimitUsage, Log, Partition, PartitionId, Refusals, RetentionDelay,
     telemetry::{Latency, catalog::PEER_ROUND_TRIP_SECONDS},
 };
 use corduroy_proto::v1;
@@ -54,6 +62,8 @@ pub(crate) struct Observations {
     /// The uptime at the last error of each kind.
     errors: Mutex<BTreeMap<&'static str, Duration>>,
     key_problem: Mutex<Option<String>>,
+    process: Mutex<ProcessState>,
+    refusals: Mutex<RecentRefusals>,
     /// The node runs without a cluster key.
     is_development: bool,
 }
@@ -86,11 +96,21 @@ impl Observations {
         *lock(&self.key_problem) = problem;
     }
 
+    pub(crate) fn set_process_state(&self, state: ProcessState) {
+        *lock(&self.process) = state;
+    }
+
+    /// Takes the refusals since the last call. It is called once a second.
+    pub(crate) fn add_refusals(&self, refusals: &Refusals, uptime: Duration) {
+        lock(&self.refusals).add_round(refusals.take(), uptime);
+    }
+
     fn node_state(&self, log: &Log, registry: &Registry, uptime: Duration) -> v1::NodeState {
         let mut errors = lock(&self.errors);
         errors.retain(|_, at| uptime < *at + ERROR_MEMORY);
 
         let damage = log.damage();
+        let ProcessState { directory_problem, open_files, memory } = lock(&self.process).clone();
         v1::NodeState {
             uptime: micros(uptime),
             is_development: self.is_development,
@@ -101,6 +121,13 @@ impl Observations {
             failed_loops: registry.failed_loops(),
             recent_errors: errors.keys().map(|what| (*what).to_owned()).collect(),
             key_problem: lock(&self.key_problem).clone(),
+            directory_problem,
+            open_files,
+            memory,
+            refusals: lock(&self.refusals).lasting(),
+            missing_sources: missing_sources(log, registry),
+            lacks_kafka_port: lacks_kafka_port(log),
+            time_ahead: time_ahead(log),
         }
     }
 
@@ -142,6 +169,39 @@ impl Observations {
             ..v1::NodeDiagnostics::default()
         }
     }
+}
+
+/// The topics that the services and projections of this node read, and that do not exist.
+fn missing_sources(log: &Log, registry: &Registry) -> Vec<v1::MissingSource> {
+    let mut sources = Vec::new();
+    // A service that has not started is reported as such.
+    for service in registry.enabled_services().filter(|service| log.topic(service).is_some()) {
+        let source = |topic: &String| v1::MissingSource { reader: format!("service {service}"), topic: topic.clone() };
+        sources.extend(registry.listens(service).iter().map(source));
+    }
+    for (name, topic) in registry.loops.projections() {
+        sources.push(v1::MissingSource { reader: format!("projection {name}"), topic: topic.into() });
+    }
+
+    sources.retain(|source| log.topic(&source.topic).is_none());
+    sources
+}
+
+fn lacks_kafka_port(log: &Log) -> bool {
+    let members = log.members();
+    let is_closed =
+        members.iter().any(|own| own.address.id == log.node() && own.partitions > 0 && own.kafka.is_empty());
+    is_closed && members.iter().any(|other| !other.kafka.is_empty())
+}
+
+fn time_ahead(log: &Log) -> Option<v1::TimeAhead> {
+    let of = |partition: &Partition| {
+        let ahead = micros(partition.log_time_ahead()?);
+        Some(v1::TimeAhead { partition: partition.name(), ahead })
+    };
+    let partitions = log.partitions();
+    let led = partitions.iter().filter(|partition| partition.leader_term().is_some());
+    led.filter_map(of).max_by_key(|found| found.ahead)
 }
 
 fn service_backlog(backlog: Backlog) -> v1::ServiceBacklog {

@@ -2,9 +2,10 @@
 use super::*;
 use crate::{
     monitoring::status::ClusterReport,
-    service::{Aggregate, Decide, Effect, EffectError, Job, Refusal, contract},
+    service::{Aggregate, Decide, Effect, EffectError, Job, Refusal, Sources, Start, contract},
     testing::{ServiceSim, SimServices},
 };
+use corduroy_log::NewTopic;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -58,18 +59,22 @@ impl Aggregate for Notes {
 
 /// The texts of the warnings about services.
 async fn warnings(cluster: &SimServices) -> Vec<String> {
+    warnings_with(cluster, "service notes").await
+}
+
+async fn warnings_with(cluster: &SimServices, words: &str) -> Vec<String> {
     let mut texts = BTreeSet::new();
     for node in cluster.logs().running() {
         let diagnose = async |services: Services| {
             let log = services.log().expect("the node has started");
-            Observations::default().diagnose(log, &services, Duration::ZERO, 0).await
+            Observations::default().diagnose(log, &services, Duration::from_mins(1), 0).await
         };
         let answer = cluster.on(node, diagnose).await.expect("the node runs");
 
         let report = ClusterReport::of_node(v1::NodeStatusResponse::default(), Some(answer), 0);
         texts.extend(report.health().conditions.iter().map(|finding| finding.text.clone()));
     }
-    texts.into_iter().filter(|text| text.contains("service notes")).collect()
+    texts.into_iter().filter(|text| text.contains(words)).collect()
 }
 
 #[test]
@@ -143,5 +148,52 @@ fn effect_without_a_time_limit_is_never_late() {
 
         sim.sleep(Duration::from_mins(6)).await;
         assert_eq!(warnings(&cluster).await, [""; 0]);
+    });
+}
+
+/// Reads the topic `signups`.
+struct Greeter;
+
+contract!(Greeter { name: "greeter", command: u32, event: u32, state: u32 });
+
+impl Aggregate for Greeter {
+    fn decide(&self, _: &u32, _: u32, _: &mut Decide<Self>) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn evolve(_: &mut u32, _: &u32) {}
+
+    fn sources(&self, on: &mut Sources<Self>) {
+        on.topic::<u32>("signups", Start::Earliest, |_, _| {});
+    }
+}
+
+#[test]
+fn missing_source_is_a_warning_until_its_topic_is_created() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = sim.cluster(3, |node| node.service(Greeter)).await;
+        let expected = r#"service greeter reads the topic "signups", which does not exist"#;
+        assert_eq!(warnings_with(&cluster, "signups").await, [expected]);
+
+        cluster.logs().create_topic(NewTopic::new("signups", 1)).await.expect("a new topic");
+        sim.sleep(Duration::from_secs(2)).await;
+        assert_eq!(warnings_with(&cluster, "signups").await, [""; 0]);
+    });
+}
+
+#[test]
+fn log_time_is_a_warning_after_the_clock_was_a_day_ahead() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = sim.cluster(1, |node| node.service(Notes)).await;
+        sim.world().set_clock_offset(1, 86_400_000_000);
+        sim.sleep(Duration::from_secs(30)).await;
+        cluster.command::<Notes>("a", &1).await.expect("the service runs");
+        assert_eq!(warnings_with(&cluster, "log time").await, [""; 0]);
+
+        sim.world().set_clock_offset(1, 0);
+        cluster.restart(1).await;
+        cluster.ready().await;
+        let found = warnings_with(&cluster, "log time").await;
+        assert!(matches!(&found[..], [only] if only.starts_with("log time is up to 24 h ahead")), "{found:?}");
     });
 }

@@ -137,6 +137,8 @@ conditions! {
     DiskFull "disk-full" Problem Disks;
     /// A disk has damaged data that is not repaired.
     DamagedDisk "damaged-disk" Problem Nodes;
+    /// The data directory of a running node is deleted, replaced or not writable.
+    DataDirectory "data-directory" Problem Nodes;
     /// A node is not ready for traffic.
     NodeNotReady "node-not-ready" Problem Nodes;
     /// A partition has no leader, so it accepts no writes.
@@ -172,6 +174,8 @@ conditions! {
     RecentErrors "recent-errors" Warning Nodes;
     /// A view fails, or is being rebuilt.
     ViewUnavailable "view-unavailable" Warning Nodes;
+    /// A service or a projection reads a topic that does not exist.
+    MissingSource "missing-source" Warning Services;
     /// Records were deleted before a consumer read them.
     ConsumerMissedRecords "consumer-missed-records" Warning Consumers;
     /// A consumer is five minutes behind.
@@ -194,10 +198,20 @@ conditions! {
     NearLimit "near-limit" Warning Nodes;
     /// An aggregate has a quarter of its limit.
     LargeAggregate "large-aggregate" Warning Nodes;
+    /// A node keeps refusing clients, because a port, a share or a queue is full.
+    ClientsRefused "clients-refused" Warning Nodes;
+    /// A node has 80 % of the open files that it may have.
+    FileLimit "file-limit" Warning Nodes;
+    /// A node has 80 % of the memory that its cgroup allows.
+    MemoryLimit "memory-limit" Warning Nodes;
     /// A service is declared with another number of partitions than its topic has.
     PartitionMismatch "partition-mismatch" Warning Services;
+    /// Only some nodes have a Kafka port.
+    MissingKafkaPort "missing-kafka-port" Warning Nodes;
     /// The clock of a node is wrong, so the node cannot lead.
     WrongClock "wrong-clock" Warning Nodes;
+    /// The log time of a partition is more than a minute ahead of the clocks.
+    LogTimeAhead "log-time-ahead" Warning Nodes;
     /// The cluster key expires within 14 days, or its file or that of a certificate cannot be used.
     ClusterKey "cluster-key" Warning Nodes;
     /// There is no complete backup from the last 26 hours.

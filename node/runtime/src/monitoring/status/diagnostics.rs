@@ -88,6 +88,47 @@ pub struct NodeState {
     pub recent_errors: Vec<String>,
     /// What is wrong with its cluster key or its certificate.
     pub key_problem: Option<String>,
+    /// What has happened to its data directory.
+    pub directory_problem: Option<String>,
+    /// Its file descriptors. `None`: that is unknown, or there is no limit.
+    pub open_files: Option<ResourceUsage>,
+    /// Its resident bytes, and the limit of its cgroup. `None` likewise.
+    pub memory: Option<ResourceUsage>,
+    /// The causes for which it has refused clients in five seconds of the last minute.
+    pub refusals: Vec<String>,
+    /// The topics that are read there, but do not exist.
+    pub missing_sources: Vec<MissingSource>,
+    /// It has replicas and no Kafka port, and another node has such a port.
+    pub lacks_kafka_port: bool,
+    /// Of the partitions that it leads, the one whose log time is furthest ahead, if by more than a minute.
+    pub time_ahead: Option<TimeAhead>,
+}
+
+/// How much a process uses of a limit of the operating system.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ResourceUsage {
+    /// The present amount.
+    pub used: u64,
+    /// The amount that it may use.
+    pub limit: u64,
+}
+
+/// A topic that is read, but does not exist.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct MissingSource {
+    /// Such as `service orders` or `projection totals`.
+    pub reader: String,
+    /// Name of the topic.
+    pub topic: String,
+}
+
+/// A partition whose log time is ahead of the clocks.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TimeAhead {
+    /// Such as `orders/2`.
+    pub partition: String,
+    /// By how much.
+    pub seconds: u64,
 }
 
 /// The work that is stuck in a service. Partitions without a leader are missing.
@@ -575,6 +616,10 @@ fn to_backup(run: &v1::BackupRun, now: u64) -> Backup {
 impl From<&v1::NodeDiagnostics> for NodeState {
     fn from(answer: &v1::NodeDiagnostics) -> Self {
         let state = answer.state.clone().unwrap_or_default();
+        let usage = |v1::ResourceUsage { used, limit }| ResourceUsage { used, limit };
+        let source = |v1::MissingSource { reader, topic }| MissingSource { reader, topic };
+        let time_ahead = |v1::TimeAhead { partition, ahead }| TimeAhead { partition, seconds: ahead / 1_000_000 };
+
         NodeState {
             node: answer.node,
             uptime_seconds: state.uptime / 1_000_000,
@@ -586,6 +631,13 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             failed_loops: state.failed_loops,
             recent_errors: state.recent_errors,
             key_problem: state.key_problem,
+            directory_problem: state.directory_problem,
+            open_files: state.open_files.map(usage),
+            memory: state.memory.map(usage),
+            refusals: state.refusals,
+            missing_sources: state.missing_sources.into_iter().map(source).collect(),
+            lacks_kafka_port: state.lacks_kafka_port,
+            time_ahead: state.time_ahead.map(time_ahead),
         }
     }
 }

@@ -23,7 +23,8 @@ pub use self::{
     condition::{Condition, Page, Severity},
     diagnostics::{
         Backup, BrokenLink, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, LargeAggregate,
-        NearLimit, NodeState, OtherFiles, PartitionMismatch, ServiceBacklog, StageLatency, StoppedService, TopicUsage,
+        MissingSource, NearLimit, NodeState, OtherFiles, PartitionMismatch, ResourceUsage, ServiceBacklog,
+        StageLatency, StoppedService, TimeAhead, TopicUsage,
     },
     health::{Finding, Gap, Health, Subject, Verdict, show_findings, show_gaps},
     warnings::{show_seconds, show_size},

@@ -19,6 +19,7 @@ impl ClusterReport {
 
         found.extend(self.diagnostics.stopped_services.iter().map(report_stopped_service));
         found.extend(self.diagnostics.nodes.iter().filter_map(report_if_damaged));
+        found.extend(self.diagnostics.nodes.iter().filter_map(report_data_directory));
         found.extend(self.diagnostics.failures.iter().map(|(node, error)| report_failed_diagnostics(*node, error)));
         found
     }
@@ -127,6 +128,13 @@ fn report_if_damaged(NodeState { node, damage, .. }: &NodeState) -> Option<Findi
     let advice =
         "start all nodes, so that it can fetch the data. docs/operate/operations.md says when to replace the node";
     Some(Finding::new(Condition::DamagedDisk, text, advice).on(*node))
+}
+
+fn report_data_directory(NodeState { node, directory_problem, .. }: &NodeState) -> Option<Finding> {
+    let text = format!("node {node}: its data directory {}", directory_problem.as_ref()?);
+    let advice = "put the same directory back, or correct its permissions. Otherwise the node loses its data when it stops: \
+                  make a backup now, and replace the node as docs/operate/operations.md says";
+    Some(Finding::new(Condition::DataDirectory, text, advice).on(*node))
 }
 
 fn report_failed_diagnostics(node: u64, error: &str) -> Finding {

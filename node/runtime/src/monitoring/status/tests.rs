@@ -42,7 +42,12 @@ fn healthy_status(node: u64) -> NodeStatusResponse {
 fn healthy_diagnostics(node: u64) -> NodeDiagnostics {
     NodeDiagnostics {
         node,
-        state: Some(v1::NodeState { uptime: HOUR, ..Default::default() }),
+        state: Some(v1::NodeState {
+            uptime: HOUR,
+            open_files: Some(v1::ResourceUsage { used: 819, limit: 1024 }),
+            memory: Some(v1::ResourceUsage { used: 799, limit: 1000 }),
+            ..Default::default()
+        }),
         latencies: vec![stage("sync", 2, 2)],
         disk: Some(v1::DiskGrowth { free_bytes: 900, low_bytes: 50, observed: HOUR, ..Default::default() }),
         backups: vec![backup(1, BackupState::Complete)],
@@ -97,6 +102,7 @@ impl Reports {
             }
             Condition::DiskFull => status.disk = Some(v1::Disk { space: "low".into(), ..Default::default() }),
             Condition::DamagedDisk => state.damage = Some("segment 7".into()),
+            Condition::DataDirectory => state.directory_problem = Some("/data is replaced by another one".into()),
             Condition::NodeNotReady => status.ready = false,
             Condition::NoLeader => {
                 for partition in all.statuses.iter_mut().flat_map(|status| &mut status.partitions) {
@@ -127,6 +133,7 @@ impl Reports {
             Condition::ViewUnavailable => {
                 status.views.push(ViewStatus { state: "failing".into(), ..Default::default() })
             }
+            Condition::MissingSource => state.missing_sources.push(v1::MissingSource::default()),
             Condition::ConsumerMissedRecords => seen.consumers.push(cursor(Some(0), 4)),
             Condition::ConsumerBehind => seen.consumers.push(cursor(Some(HOUR), 0)),
             Condition::SlowDisk => seen.latencies = vec![stage("sync", 2, 180)],
@@ -141,8 +148,15 @@ impl Reports {
             Condition::RetentionDelayed => status.partitions[0].retention_delay = "a backup reads them".into(),
             Condition::NearLimit => seen.near_limits.push(v1::NearLimit::default()),
             Condition::LargeAggregate => seen.large_aggregates.push(v1::LargeAggregate::default()),
+            Condition::ClientsRefused => state.refusals.push("port 8001 is full of connections".into()),
+            Condition::FileLimit => state.open_files = Some(v1::ResourceUsage { used: 820, limit: 1024 }),
+            Condition::MemoryLimit => state.memory = Some(v1::ResourceUsage { used: 800, limit: 1000 }),
             Condition::PartitionMismatch => seen.partition_mismatches.push(v1::PartitionMismatch::default()),
+            Condition::MissingKafkaPort => state.lacks_kafka_port = true,
             Condition::WrongClock => status.clock = Some(ClockStatus { ahead: Some(-2_500_000), wrong: true }),
+            Condition::LogTimeAhead => {
+                state.time_ahead = Some(v1::TimeAhead { partition: "notes/0".into(), ahead: HOUR })
+            }
             Condition::ClusterKey => state.key_problem = Some("the cluster key expires in 3 days".into()),
             Condition::NoRecentBackup => {
                 all.diagnostics.iter_mut().for_each(|seen| seen.backups = vec![backup(30, BackupState::Complete)]);

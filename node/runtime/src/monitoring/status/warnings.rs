@@ -1,12 +1,13 @@
 //! Finds the conditions that need attention in a cluster that works. Pure.
 use super::{
     BrokenLink, ClusterReport, Condition, Consumer, Diagnostics, DiskUsage, Election, Finding, HeldWork, Hold,
-    LargeAggregate, NearLimit, NodeState, PartitionMismatch, ServiceBacklog, StageLatency, TopicUsage, health::counted,
+    LargeAggregate, MissingSource, NearLimit, NodeState, PartitionMismatch, ResourceUsage, ServiceBacklog,
+    StageLatency, TimeAhead, TopicUsage, health::counted,
 };
 use corduroy_client::{NodeView, PartitionView};
 use corduroy_log::telemetry::ElectionReason;
 use corduroy_proto::v1::ClockStatus;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Seconds for which a consumer may be behind, or a timer may be due.
 const MAX_LAG: f64 = 300.0;
@@ -14,6 +15,10 @@ const DAY: u64 = 86_400;
 const MIN_DISK_TIME: u64 = 7 * DAY;
 /// A daily backup may take two hours.
 const MAX_BACKUP_AGE: u64 = DAY + 7200;
+/// The part of a limit of the operating system from which a node needs attention.
+const NEAR_PROCESS_LIMIT: f64 = 0.8;
+/// Seconds after the start of a node in which the topics of services may still be created.
+const START_TIME: u64 = 10;
 
 /// The seconds from which a stage is slow.
 struct LatencyLimits {
@@ -58,6 +63,9 @@ impl ClusterReport {
         let mut found = [self.moves(), self.delayed_retentions(), seen.held_work(), seen.stuck_rules()].concat();
         found.extend(self.cluster.nodes.iter().flat_map(|node| self.clock_and_views(node)));
         found.extend(seen.nodes.iter().flat_map(report_node));
+        found.extend(seen.nodes.iter().flat_map(report_resources));
+        found.extend(seen.missing_sources());
+        found.extend(seen.time_ahead());
         found.extend(seen.broken_links.iter().filter(|link| !seen.is_new(link)).map(report_broken_link));
         found.extend(seen.missing_replicas());
 
@@ -130,6 +138,26 @@ impl Diagnostics {
         let missing = self.nodes.iter().map(|state| state.unplaced_replicas).max().filter(|missing| *missing > 0)?;
         let text = format!("the cluster has no node for {}", counted(missing.into(), "replica"));
         Some(Finding::new(Condition::MissingReplicas, text, "add nodes, or lower the replication"))
+    }
+
+    fn missing_sources(&self) -> Vec<Finding> {
+        let finding = |MissingSource { reader, topic }: &MissingSource| {
+            let text = format!("{reader} reads the topic {topic:?}, which does not exist");
+            Finding::new(Condition::MissingSource, text, "create the topic or start its service, or correct the name")
+        };
+        let started = self.nodes.iter().filter(|state| state.uptime_seconds >= START_TIME);
+        BTreeSet::from_iter(started.flat_map(|state| &state.missing_sources)).into_iter().map(finding).collect()
+    }
+
+    fn time_ahead(&self) -> Option<Finding> {
+        let all = self.nodes.iter().filter_map(|state| state.time_ahead.as_ref());
+        let TimeAhead { partition, seconds } = all.max_by_key(|found| found.seconds)?;
+
+        let time = show_seconds(*seconds as f64);
+        let text = format!("log time is up to {time} ahead of the clocks, the most in {partition}");
+        let advice = "check NTP. Log time never goes back: until the clocks have caught up, new records get times in the future, \
+                      so a selection by time can be wrong, and timers and retentions by age wait";
+        Some(Finding::new(Condition::LogTimeAhead, text, advice))
     }
 
     fn stuck_rules(&self) -> Vec<Finding> {
@@ -246,8 +274,37 @@ fn report_node(state: &NodeState) -> Vec<Finding> {
         let advice = "nothing is lost, but check that disk. A restart of the node ends this warning";
         found.push(Finding::new(Condition::RepairedDisk, text, advice));
     }
+    if state.lacks_kafka_port {
+        let text = format!("node {node} has no Kafka port, so Kafka clients cannot use the partitions that it leads");
+        found.push(Finding::new(Condition::MissingKafkaPort, text, "open that port on all nodes, or on none"));
+    }
     if let Some(problem) = &state.key_problem {
         found.push(Finding::new(Condition::ClusterKey, format!("node {node}: {problem}"), ""));
+    }
+    found.into_iter().map(|finding| finding.on(node)).collect()
+}
+
+/// The warnings about the resources that a node has used up, or nearly.
+fn report_resources(state: &NodeState) -> Vec<Finding> {
+    let node = state.node;
+    let mut found = Vec::new();
+    for cause in &state.refusals {
+        let text = format!("node {node} has kept refusing or delaying clients in the last minute: {cause}");
+        let advice = "find the client that causes the load, and slow it down or add nodes";
+        found.push(Finding::new(Condition::ClientsRefused, text, advice));
+    }
+
+    let is_near = |usage: &ResourceUsage| usage.used as f64 >= NEAR_PROCESS_LIMIT * usage.limit as f64;
+    if let Some(ResourceUsage { used, limit }) = state.open_files.filter(is_near) {
+        let text = format!("node {node} has {used} open files, and its limit is {limit}");
+        let advice = "a node halts if it cannot open a file of its log. Raise `ulimit -n`, and restart it";
+        found.push(Finding::new(Condition::FileLimit, text, advice));
+    }
+    if let Some(ResourceUsage { used, limit }) = state.memory.filter(is_near) {
+        let text =
+            format!("node {node} uses {} of memory, and its cgroup allows {}", show_size(used), show_size(limit));
+        let advice = "raise that limit, or the system may end the node";
+        found.push(Finding::new(Condition::MemoryLimit, text, advice));
     }
     found.into_iter().map(|finding| finding.on(node)).collect()
 }

@@ -30,7 +30,7 @@ pub(crate) use lease::AccessLease;
 pub(crate) use principal::check_new_name;
 pub use principal::{AccessDenied, Principal};
 pub use quota::QuotaPermit;
-pub(crate) use quota::{Quota, take_turns_by_owner};
+pub(crate) use quota::{Quota, describe_used_share, take_turns_by_owner};
 pub(crate) use rules::Rules;
 pub use rules::{Right, consumer_of};
 pub use share::{Share, Slot};

@@ -1,5 +1,5 @@
 //! Divides a limited resource, such as memory, among principals (named clients), so that one cannot use up what the others need.
-use corduroy_log::world::real::is_fair_share;
+use corduroy_log::{Refusals, world::real::is_fair_share};
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -19,6 +19,22 @@ struct Holdings {
     by_principal: HashMap<Arc<str>, usize>,
     /// For each suspended principal, the time at which that ends.
     suspended: HashMap<Arc<str>, Instant>,
+    report: Option<Report>,
+}
+
+/// Where a quota records its refusals.
+#[derive(Debug)]
+struct Report {
+    refusals: Refusals,
+    resource: &'static str,
+}
+
+/// The cause of a refusal, for [`Refusals`].
+pub(crate) fn describe_used_share(principal: &str, resource: &str) -> String {
+    match principal {
+        "" => format!("clients without a name have used up their share of the {resource}"),
+        name => format!("{name:?} has used up its share of the {resource}"),
+    }
 }
 
 /// A part of a limited resource, such as the memory for clients. Free again when this is dropped.
@@ -32,6 +48,11 @@ pub struct QuotaPermit {
 impl Quota {
     pub(crate) fn new(limit: usize) -> Self {
         Quota { limit, held: Arc::default() }
+    }
+
+    /// Records each refusal from now on. `resource`: what is limited, such as `memory for clients`.
+    pub(crate) fn report_to(&self, refusals: Refusals, resource: &'static str) {
+        self.lock().report = Some(Report { refusals, resource });
     }
 
     pub(crate) fn limit(&self) -> usize {
@@ -66,6 +87,9 @@ impl Quota {
         let mut held = self.lock();
         let own = held.by_principal.get(principal).unwrap_or(&0) + amount;
         if !is_fair_share(own, held.total + amount, self.limit) {
+            if let Some(Report { refusals, resource }) = &held.report {
+                refusals.record(describe_used_share(principal, resource));
+            }
             return None;
         }
 
