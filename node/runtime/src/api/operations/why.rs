@@ -11,7 +11,7 @@ use crate::{
     api::http::{Call, Json, Path, Problem, Query, Routes, ServicePartition, get, time},
     monitoring::story::{self, Outcome, Pending, Question, Request, Step, StoryStep, UnseenCause},
     security::access::Right,
-    service::state::stable_id,
+    service::state::{stable_cause, stable_id},
 };
 use axum::http::StatusCode;
 use corduroy_log::Record;
@@ -158,7 +158,7 @@ fn summary(payloads: &mut Payloads<'_>, request: &Request) -> RequestJson {
     };
 
     if summary.id.is_none() {
-        summary.name = cause_of(payloads, request, 0);
+        summary.name = cause_of(payloads, &request.steps[0].step);
     }
     if request.outcome == Outcome::Unknown {
         summary.reason = Some(unseen_text(main).unwrap_or_else(|| "some of its steps cannot be seen".into()));
@@ -209,23 +209,11 @@ fn unseen_text(found: &StoryStep) -> Option<String> {
     Some(format!("the step that has caused it {why}"))
 }
 
-/// Describes the input of the step with this index.
-fn cause_of(payloads: &Payloads<'_>, request: &Request, index: usize) -> String {
-    let step = &request.steps[index].step;
-    let at = partition_of(step);
-
-    // Each attempt of an effect has a timer of its own, but operators know the effect by the id of the first one.
-    let first_attempt = |id: u64| {
-        let earlier = request.steps[..index].iter().rev().filter(|earlier| partition_of(&earlier.step) == at);
-        earlier.flat_map(|earlier| &earlier.step.content.timers).find(|timer| timer.id == id).map_or(id, stable_id)
-    };
-    match &step.content.cause {
-        Some(Cause::Command(command)) => content_of(&payloads.decoder(step), command).name,
-        Some(Cause::Effect(id)) => cause_text(&at, &Cause::Effect(first_attempt(*id))),
-        Some(Cause::Cancel(cancel)) => {
-            cause_text(&at, &Cause::Cancel(pb::Cancel { timer: first_attempt(cancel.timer), ..cancel.clone() }))
-        }
-        Some(cause) => cause_text(&at, cause),
+/// Describes the input of a step.
+fn cause_of(payloads: &Payloads<'_>, step: &Step) -> String {
+    match stable_cause(&step.content) {
+        Some(Cause::Command(command)) => content_of(&payloads.decoder(step), &command).name,
+        Some(cause) => cause_text(&partition_of(step), &cause),
         None => String::new(),
     }
 }
@@ -246,7 +234,7 @@ impl StepJson {
             partition: step.partition,
             term: step.term,
             key: step.keys().next().map(|key| String::from_utf8_lossy(key).into_owned()),
-            cause: cause_of(payloads, request, index),
+            cause: cause_of(payloads, &found.step),
             from_source: matches!(step.content.cause, Some(Cause::Source(_))),
             unseen_cause: unseen_text(found),
             input: input.unwrap_or_default(),

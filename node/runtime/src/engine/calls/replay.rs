@@ -5,7 +5,10 @@
 //! because an event for another key can change the partition state, and with it the state of this aggregate
 //! ([`Service::seeded`](crate::service::Service::seeded)).
 use super::Services;
-use crate::service::{AnyService, state::State};
+use crate::service::{
+    AnyService,
+    state::{State, stable_cause},
+};
 use bytes::Bytes;
 use corduroy_log::{LogError, Offset, PlacedBatch, Term, Timestamp};
 use corduroy_proto::runtime::{self as pb, step::Cause};
@@ -46,7 +49,7 @@ pub struct HistoryEvent {
     pub time: Timestamp,
     /// Term of the leader that emitted the event. `None`: a client appended the record.
     pub term: Option<Term>,
-    /// The input that caused the event.
+    /// The input that caused the event. An effect has the id of its first attempt.
     pub cause: Option<Cause>,
     /// The event, encoded as [`Contract::Event`](crate::service::Contract::Event).
     pub event: Bytes,
@@ -89,7 +92,7 @@ impl<'a> Replay<'a> {
                         offset: record.offset,
                         time: record.time,
                         term: batch.term(),
-                        cause: step.cause.clone(),
+                        cause: stable_cause(&step),
                         // Copied, because a record keeps the memory of its whole batch.
                         event: Bytes::copy_from_slice(&record.value),
                     });

@@ -644,6 +644,10 @@ impl Executor {
         if let Some(Cause::Parked(key)) = &step.cause {
             step.parked_by = self.state.first_parked(key).and_then(|input| input.parked_by);
         }
+        if let Some(Cause::Effect(id) | Cause::Cancel(pb::Cancel { timer: id, .. })) = &step.cause {
+            let effect = self.state.timer(*id).and_then(|timer| timer.effect.as_ref());
+            step.first_timer = effect.map_or(0, |effect| effect.first_timer);
+        }
         if let Some(input) = &mut step.parks {
             input.parked_by = Some(pb::StepRef { time: self.draft.time.0, number: self.draft.steps.len() as u32 });
         }

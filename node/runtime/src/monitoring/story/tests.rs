@@ -5,18 +5,24 @@ use super::{
     search::Story,
 };
 use crate::{
-    engine::calls::{CommandOptions, Services, hash_of_key, id_of_key},
+    engine::calls::{CommandOptions, ReplayEnd, Services, hash_of_key, id_of_key},
     service::{
-        Aggregate, CommandId, Consistency, Decide, Effect, Job, Refusal, Sources, Start, contract, encoded,
-        partition_of,
+        Aggregate, CommandId, Consistency, Decide, Effect, EffectError, Job, Refusal, Sources, Start, contract,
+        encoded, partition_of, state::stable_cause,
     },
     testing::{ServiceSim, SimServices},
 };
-use corduroy_log::{Log, Retention};
+use corduroy_log::{Log, Retention, Timestamp};
 use corduroy_proto::runtime::{command_cause::Content, step::Cause};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -509,5 +515,30 @@ fn list_filters_requests_and_says_how_far_it_has_looked() {
         let short = recent(&cluster, Filter { services: names(&["trips"]), max_bytes: 1, ..filter() }).await;
         assert!(matches!(short.gaps[..], [Gap::Unsearched { before, .. }] if before == short.complete_since));
         assert!(short.commands.len() < 4 && short.complete_since > all.commands[3].step.time);
+    });
+}
+
+#[test]
+fn retried_effect_has_one_id_in_its_story_and_in_a_replay() {
+    ServiceSim::seed(1).run(async |sim| {
+        let attempts = Arc::new(AtomicU32::new(0));
+        let look_up = move |_: Job<LookUp>| {
+            let fails = attempts.fetch_add(1, Ordering::Relaxed) < 2;
+            std::future::ready(if fails { Err(EffectError::from("no route")) } else { Ok(Command::Found) })
+        };
+        let cluster = sim.cluster(3, move |node| node.service(Desk).effect(look_up.clone())).await;
+        cluster.command::<Desk>("a", &Command::Ask).await.expect("the service runs");
+        sim.sleep(60 * SECOND).await;
+
+        let story = ask(&cluster, "a", &["desk"], &[]).await;
+        let steps = Vec::from_iter(story.requests[0].steps.iter().map(|found| &found.step.content));
+        let first = Some(Cause::Effect(steps[0].timers[0].id));
+        assert_ne!(steps[3].cause, first);
+        assert!(steps[1..4].iter().all(|step| stable_cause(step) == first), "{steps:?}");
+
+        let until = ReplayEnd { end: 2, time: Timestamp(u64::MAX) };
+        let replay = async move |services: Services| services.replay("desk", partition_of("a", 2), "a", until).await;
+        let history = cluster.on(1, replay).await.expect("it runs").expect("the log is complete");
+        assert_eq!(history.events[1].cause, first);
     });
 }

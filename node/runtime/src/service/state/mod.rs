@@ -588,6 +588,17 @@ pub(crate) fn stable_id(timer: &pb::Timer) -> u64 {
     timer.effect.as_ref().map(|effect| effect.first_timer).filter(|first| *first > 0).unwrap_or(timer.id)
 }
 
+/// The cause of a step, in which an effect has its [`stable_id`] instead of the id of one attempt.
+pub(crate) fn stable_cause(step: &pb::Step) -> Option<Cause> {
+    let mut cause = step.cause.clone()?;
+    if let Cause::Effect(id) | Cause::Cancel(pb::Cancel { timer: id, .. }) = &mut cause
+        && step.first_timer > 0
+    {
+        *id = step.first_timer;
+    }
+    Some(cause)
+}
+
 fn queue_of(timer: &pb::Timer) -> Option<EffectQueue> {
     timer.effect.as_ref().map(|effect| EffectQueue { effect: effect.name.clone(), name: effect.queue.clone() })
 }
