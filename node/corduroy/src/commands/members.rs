@@ -153,7 +153,7 @@ fn to_text(cluster: &ClusterStatus) -> String {
             node.id.to_string(),
             describe_state(node),
             node.partitions.to_string(),
-            leads(cluster, node).to_string(),
+            node.pid.map_or("-".into(), |_| leads(cluster, node).to_string()),
             node.disk.as_ref().map_or("-".into(), describe_disk),
             if node.is_voter { "yes" } else { "no" }.into(),
             if node.zone.is_empty() { "-".into() } else { node.zone.clone() },
@@ -340,7 +340,7 @@ mod tests {
 node  state                         partitions  leads  disk free     votes  zone  address
 1     ready                         9           2      41 of 252 GB  yes    -     127.0.0.1:7101
 2     ready, being emptied          9           0      41 of 252 GB  yes    -     127.0.0.1:7102
-3     lost, node 5 takes its place  9           0      -             no     -     127.0.0.1:7103
+3     lost, node 5 takes its place  9           -      -             no     -     127.0.0.1:7103
 5     ready                         9           0      41 of 252 GB  yes    west  127.0.0.1:7105
 
 9 partitions move:

@@ -106,9 +106,14 @@ fn partition_row(view: &PartitionView) -> Vec<String> {
     }
 
     let replicas: Vec<String> = view.replicas.iter().map(u64::to_string).collect();
+    let leader = match (view.leader, view.unconfirmed_leader) {
+        (Some(leader), _) => leader.to_string(),
+        (None, Some(leader)) => format!("{leader} (no answer)"),
+        (None, None) => "none".into(),
+    };
     vec![
         name,
-        view.leader.map_or("none".into(), |leader| leader.to_string()),
+        leader,
         view.term.to_string(),
         replicas.join(","),
         view.start_offset.to_string(),

@@ -70,9 +70,20 @@ fn report_failed_checks(node: &NodeView) -> Vec<Finding> {
     lines.into_iter().map(|line| Finding::new(Condition::NodeNotReady, line, advice).on(id)).collect()
 }
 
-fn report_if_leaderless(PartitionView { topic, partition, leader, .. }: &PartitionView) -> Option<Finding> {
-    let advice = "start a majority of the replicas, which `corduroy status --all` lists";
-    leader.is_none().then(|| Finding::new(Condition::NoLeader, format!("{topic}/{partition} has no leader"), advice))
+fn report_if_leaderless(view: &PartitionView) -> Option<Finding> {
+    let PartitionView { topic, partition, .. } = view;
+    let (text, advice) = match (view.leader, view.unconfirmed_leader) {
+        (Some(_), _) => return None,
+        (None, Some(node)) => (
+            format!("{topic}/{partition} has no leader that answers: a replica follows node {node}"),
+            "that node is down, or its admin port is out of reach from here",
+        ),
+        (None, None) => (
+            format!("{topic}/{partition} has no leader"),
+            "start a majority of the replicas, which `corduroy status --all` lists",
+        ),
+    };
+    Some(Finding::new(Condition::NoLeader, text, advice))
 }
 
 /// The services that have too few running nodes. Those with the same problem share a finding.

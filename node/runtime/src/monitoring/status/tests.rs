@@ -287,6 +287,15 @@ fn silent_node_with_connections_is_not_called_stopped() {
 }
 
 #[test]
+fn leader_that_is_out_of_reach_is_named() {
+    let mut reports = Reports::healthy();
+    reports.0.statuses.remove(0);
+    reports.0.diagnostics.remove(0);
+    let text = reports.text();
+    assert!(text.contains("- notes/0 has no leader that answers: a replica follows node 1\n"), "{text}");
+}
+
+#[test]
 fn running_nodes_without_any_route_have_a_broken_link() {
     let mut reports = Reports::healthy();
     reports.0.diagnostics[0].state = Some(v1::NodeState { uptime: HOUR, disconnected: vec![3], ..Default::default() });
