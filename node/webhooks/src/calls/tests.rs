@@ -132,6 +132,32 @@ fn first_call_and_its_retry_have_the_trace_of_their_event() {
     });
 }
 
+/// `status` warns of each loop that has failed lately.
+#[test]
+fn failed_call_counts_as_a_failed_loop_for_two_minutes() {
+    ServiceSim::seed(1).run(async |sim| {
+        let receiver = Receiver::new(sim, true);
+        let cluster = cluster(sim, &receiver, false).await;
+        let failures_after = async |pause| {
+            append(&cluster, "a").await;
+            sim.sleep(pause).await;
+
+            let mut names = BTreeSet::new();
+            for node in cluster.logs().running() {
+                let found = cluster.on(node, async |services| services.loops().failed_loops()).await;
+                names.extend(found.expect("the node runs"));
+            }
+            Vec::from_iter(names)
+        };
+
+        assert_eq!(failures_after(3 * SECOND).await, [""; 0]);
+        receiver.well.store(false, Ordering::Relaxed);
+        assert_eq!(failures_after(3 * SECOND).await, ["a call of a webhook"]);
+        receiver.well.store(true, Ordering::Relaxed);
+        assert_eq!(failures_after(125 * SECOND).await, [""; 0]);
+    });
+}
+
 /// A11. Retries are timers in the log, so a new leader makes them at the same times, and with the same id.
 #[test]
 fn leader_failure_between_calls_does_not_shift_retries() {

@@ -12,7 +12,7 @@ use crate::{
     },
     testing::{ServiceSim, SimServices},
 };
-use corduroy_log::{Log, Retention, Timestamp};
+use corduroy_log::{Config, Log, Retention, Timestamp};
 use corduroy_proto::runtime::{command_cause::Content, step::Cause};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -540,5 +540,76 @@ fn retried_effect_has_one_id_in_its_story_and_in_a_replay() {
         let replay = async move |services: Services| services.replay("desk", partition_of("a", 2), "a", until).await;
         let history = cluster.on(1, replay).await.expect("it runs").expect("the log is complete");
         assert_eq!(history.events[1].cause, first);
+    });
+}
+
+/// Refuses every command that is not empty.
+struct Gate;
+
+contract!(Gate { name: "gate", command: String, event: u32, state: u32 });
+
+impl Aggregate for Gate {
+    fn decide(&self, _: &u32, command: String, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        if !command.is_empty() {
+            return Err(Refusal::new("closed", command));
+        }
+        cx.emit(1);
+        Ok(())
+    }
+
+    fn evolve(_: &mut u32, _: &u32) {}
+}
+
+/// Sends a command whose idempotency key expires after ten minutes. Returns whether it is accepted.
+async fn knock(cluster: &SimServices, key: &'static str, command: String) -> bool {
+    let options = CommandOptions { timeout: 10 * SECOND, ..CommandOptions::new(cluster.id()) };
+    let send = async move |services: Services| services.command::<Gate>(key, &command, &options).await.is_ok();
+    cluster.on(1, send).await.expect("it runs")
+}
+
+#[test]
+fn refusal_that_a_compaction_has_removed_is_a_gap() {
+    ServiceSim::seed(1).run(async |sim| {
+        let small_files = |config: &mut Config| {
+            config.limits.segment_bytes = 32 << 10;
+            config.limits.batch_bytes = 16 << 10;
+            config.limits.record_bytes = 8 << 10;
+            config.timing.checkpoint_interval = 5 * SECOND;
+        };
+        let cluster = sim.cluster_with(3, |node| node.service(Gate), small_files).await;
+        let year = Retention { age: Some(Duration::from_hours(365 * 24)), bytes: None };
+        let retain = async move |log: Log| log.set_retention("gate", year).await;
+        cluster.logs().on(1, retain).await.expect("it runs").expect("the map has a majority");
+
+        assert!(knock(&cluster, "first", String::new()).await);
+        assert!(!knock(&cluster, "early", "no".into()).await);
+        let story = ask(&cluster, "early", &["gate"], &[]).await;
+        assert_eq!((story.requests[0].outcome, story.gaps.len()), (Outcome::Refused, 0));
+
+        // Refusals are removed once they are many, and their idempotency keys have expired.
+        for _ in 0..100 {
+            assert!(!knock(&cluster, "crowd", "n".repeat(450)).await);
+        }
+        for key in ["later", "last"] {
+            sim.sleep(Duration::from_mins(12)).await;
+            assert!(knock(&cluster, key, String::new()).await);
+        }
+
+        // Commits fill the next files, which starts the compaction.
+        let commit = async |log: Log| {
+            for turn in 0..100 {
+                log.commit_cursor("gate", 0, "reader", turn % 2, 0, &format!("{turn:4000}")).await.expect("committed");
+            }
+        };
+        cluster.logs().on(1, commit).await.expect("it runs");
+        sim.sleep(60 * SECOND).await;
+
+        let story = ask(&cluster, "early", &["gate"], &[]).await;
+        assert!(story.requests.is_empty());
+        assert!(
+            matches!(&story.gaps[..], [Gap::Deleted { partition, .. }] if partition == "gate/0"),
+            "{:?}",
+            story.gaps
+        );
     });
 }
