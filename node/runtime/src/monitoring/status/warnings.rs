@@ -58,7 +58,7 @@ pub fn show_size(bytes: u64) -> String {
 
 impl ClusterReport {
     /// All warnings.
-    pub(in crate::monitoring) fn warnings(&self) -> Vec<Finding> {
+    pub(super) fn warnings(&self) -> Vec<Finding> {
         let seen = &self.diagnostics;
         let mut found = [self.moves(), self.delayed_retentions(), seen.held_work(), seen.stuck_rules()].concat();
         found.extend(self.cluster.nodes.iter().flat_map(|node| self.clock_and_views(node)));
@@ -185,7 +185,7 @@ impl Diagnostics {
         [hold].into_iter().chain(services.iter().map(report_held_work)).chain(deletions).collect()
     }
 
-    fn late_consumers(&self) -> Vec<Finding> {
+    pub(in crate::monitoring) fn late_consumers(&self) -> Vec<Finding> {
         let is_waiting = |consumer: &Consumer<'_>| consumer.kind == "service" && self.waits(consumer.name);
         let running = Consumer::all(&self.consumers).into_iter().filter(|consumer| !is_waiting(consumer));
         running.filter_map(report_if_late).collect()

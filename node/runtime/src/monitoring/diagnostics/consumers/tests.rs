@@ -37,7 +37,7 @@ async fn lags(cluster: &SimServices) -> Vec<String> {
 }
 
 async fn warnings(cluster: &SimServices) -> Vec<String> {
-    let findings = diagnostics(cluster).await.warnings();
+    let findings = diagnostics(cluster).await.late_consumers();
     findings.into_iter().map(|finding| finding.text).filter(|text| text.contains("behind in mail")).collect()
 }
 
