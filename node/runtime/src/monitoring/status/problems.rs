@@ -10,10 +10,10 @@ impl ClusterReport {
     /// All problems.
     pub(super) fn problems(&self) -> Vec<Finding> {
         let nodes = &self.cluster.nodes;
-        let mut found = Vec::new();
+        let mut found = Vec::from_iter(self.report_if_majority_is_lost());
         found.extend(nodes.iter().filter_map(|node| self.report_if_down(node)));
         found.extend(nodes.iter().filter_map(report_if_full));
-        found.extend(nodes.iter().flat_map(report_failed_checks));
+        found.extend(nodes.iter().filter_map(report_failed_checks));
         found.extend(self.cluster.partitions.iter().filter_map(report_if_leaderless));
         found.extend(report_shortages(&self.cluster.services));
 
@@ -24,9 +24,28 @@ impl ClusterReport {
         found
     }
 
+    /// A node that has answered, and has a connection to this one.
+    fn witness_of(&self, node: u64) -> Option<&NodeState> {
+        self.diagnostics.nodes.iter().find(|other| !other.disconnected.contains(&node))
+    }
+
+    /// A lost majority causes most other problems. A node to which another one is connected may still vote.
+    fn report_if_majority_is_lost(&self) -> Option<Finding> {
+        let voters = Vec::from_iter(self.cluster.nodes.iter().filter(|node| node.is_voter));
+        let lost = voters.iter().filter(|node| node.pid.is_none() && self.witness_of(node.id).is_none()).count();
+        if lost == 0 || 2 * lost < voters.len() {
+            return None;
+        }
+
+        let text = format!("the majority is lost: no answer from {lost} of the {} voting nodes", voters.len());
+        let advice = "partitions without a majority accept no writes. Start or reconnect those nodes first: most other problems \
+                      follow from this one. If they are lost for good, see \"If a majority is lost\" in docs/operate/operations.md";
+        Some(Finding::new(Condition::NodeDown, text, advice))
+    }
+
     fn report_if_down(&self, node: &NodeView) -> Option<Finding> {
         let id = node.id;
-        let witness = self.diagnostics.nodes.iter().find(|other| !other.disconnected.contains(&id));
+        let witness = self.witness_of(id);
 
         let (text, advice) = match (node.replaced_by, node.pid, witness) {
             (Some(successor), ..) => {
@@ -53,21 +72,22 @@ fn report_if_full(node: &NodeView) -> Option<Finding> {
 }
 
 /// Why a node that answers is not ready.
-fn report_failed_checks(node: &NodeView) -> Vec<Finding> {
+fn report_failed_checks(node: &NodeView) -> Option<Finding> {
     if node.ready || node.pid.is_none() {
-        return Vec::new();
+        return None;
     }
 
     let id = node.id;
-    let mut lines = Vec::from_iter(node.waiting_for.iter().take(MAX_CHECKS).map(|check| format!("node {id}: {check}")));
-    match node.waiting_for.len() {
-        0 => lines.push(format!("node {id} is not ready")),
-        1..=MAX_CHECKS => {}
-        all => lines.push(format!("node {id}: and {} more", all - MAX_CHECKS)),
-    }
+    let failed = node.waiting_for.len();
+    let named = node.waiting_for[..failed.min(MAX_CHECKS)].join("; ");
+    let text = match failed {
+        0 => format!("node {id} is not ready"),
+        1..=MAX_CHECKS => format!("node {id}: {named}"),
+        _ => format!("node {id}: {named} ({failed} checks fail in all)"),
+    };
 
     let advice = "`/readyz?verbose` on the HTTP port of a node lists all of its checks";
-    lines.into_iter().map(|line| Finding::new(Condition::NodeNotReady, line, advice).on(id)).collect()
+    Some(Finding::new(Condition::NodeNotReady, text, advice).on(id))
 }
 
 fn report_if_leaderless(view: &PartitionView) -> Option<Finding> {

@@ -287,6 +287,34 @@ fn silent_node_with_connections_is_not_called_stopped() {
 }
 
 #[test]
+fn lost_majority_is_the_first_problem() {
+    let text = |answering: usize, disconnected: &[u64]| {
+        let mut reports = Reports::healthy().edit(|seen| {
+            seen.state = Some(v1::NodeState { disconnected: disconnected.to_vec(), ..Default::default() });
+        });
+        reports.0.statuses.truncate(answering);
+        reports.0.diagnostics.truncate(answering);
+        reports.0.statuses.iter_mut().flat_map(|status| &mut status.nodes).for_each(|node| node.is_voter = true);
+        reports.text()
+    };
+
+    let lost = text(1, &[2, 3]);
+    assert_eq!(lost.lines().nth(1), Some("- the majority is lost: no answer from 2 of the 3 voting nodes"), "{lost}");
+    assert!(!text(2, &[3]).contains("majority is lost"));
+    assert!(!text(1, &[3]).contains("majority is lost"), "only the admin port of node 2 is out of reach");
+}
+
+#[test]
+fn node_with_many_failed_checks_is_one_problem() {
+    let mut cluster = ClusterStatus::from_answers(&Reports::healthy().0.statuses);
+    cluster.nodes[0].ready = false;
+    cluster.nodes[0].waiting_for = ["a", "b", "c", "d", "e"].map(String::from).into();
+
+    let text = ClusterReport::new(cluster, Reports::healthy().0, NOW).health().to_string();
+    assert!(text.starts_with("not healthy: 1 problem\n- node 1: a; b; c (5 checks fail in all)\n"), "{text}");
+}
+
+#[test]
 fn leader_that_is_out_of_reach_is_named() {
     let mut reports = Reports::healthy();
     reports.0.statuses.remove(0);
