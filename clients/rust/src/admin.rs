@@ -148,6 +148,8 @@ pub struct NodeView {
     pub grpc: String,
     /// Admin address (`host:port`).
     pub admin: String,
+    /// Address for Kafka clients (`host:port`). Empty: it has none.
+    pub kafka: String,
     /// Process id. `None` if the node does not answer.
     pub pid: Option<u32>,
     /// Whether the node reports that it is ready for traffic. `false` if it does not answer.
@@ -671,6 +673,7 @@ fn node_view(node: &v1::Node) -> NodeView {
         http: node.http.clone(),
         grpc: node.grpc.clone(),
         admin: node.admin.clone(),
+        kafka: node.kafka.clone(),
         ..NodeView::default()
     }
 }

@@ -1,4 +1,5 @@
 //! `corduroy status`: whether the cluster is healthy, and what is wrong. The runtime judges that; this command prints it.
+mod ports;
 mod wait;
 
 use crate::{
@@ -16,7 +17,8 @@ use std::time::Duration;
 ///
 /// The verdict is "not healthy" if there is a problem, such as a node that is down or a partition without a leader. The exit code is
 /// then 1. It is "needs attention" if there are only warnings, such as dead letters, a slow disk or an old backup. The exit code is then
-/// 0, or 1 with --strict. Lines that begin with "incomplete" say what could not be seen. One reachable node is enough.
+/// 0, or 1 with --strict. Lines that begin with "incomplete" say what could not be seen, and to which HTTP, gRPC and Kafka ports this
+/// machine cannot connect. One reachable node is enough.
 ///
 /// A restored cluster is held. Then the warnings say what `corduroy cluster resume` would start.
 #[derive(Debug, clap::Args)]
@@ -58,10 +60,13 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
     let mut passes = false;
     block_on(args.admin.run(async |admin| {
-        let report = match args.wait {
+        let mut report = match args.wait {
             Some(limit) => wait::until_settled(&admin, limit).await?,
             None => ClusterReport::collect(&admin).await?,
         };
+        let unreachable = ports::unreachable(report.client_ports()).await;
+        report.set_unreachable_ports(&unreachable);
+
         let health = report.health();
         passes = health.passes(args.strict);
 

@@ -496,7 +496,7 @@ fn wire_node(node: NodeAddress) -> v1::Node {
 }
 
 fn wire_member(member: Member) -> v1::Node {
-    let Member { address, state, zone, services, is_voter, partitions, builds, protocol, kafka: _ } = member;
+    let Member { address, state, zone, services, is_voter, partitions, builds, protocol, kafka } = member;
     let (state, replaced_by) = match state {
         MemberState::Active => ("active", None),
         MemberState::Leaving => ("leaving", None),
@@ -512,6 +512,7 @@ fn wire_member(member: Member) -> v1::Node {
         partitions,
         builds,
         protocol,
+        kafka,
         ..wire_node(address)
     }
 }

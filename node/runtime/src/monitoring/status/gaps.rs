@@ -1,5 +1,5 @@
 //! Finds what the diagnostics could not see. Pure.
-use super::{BrokenLink, Consumer, Diagnostics, Gap, NodeState, Subject, health::counted};
+use super::{BrokenLink, ClusterReport, Consumer, Diagnostics, Gap, NodeState, Subject, health::counted};
 
 /// A node that has run for fewer seconds may not have its direct connections yet.
 const CONNECT_TIME: u64 = 10;
@@ -9,6 +9,49 @@ const MIN_OBSERVED: u64 = 60;
 const MIN_SYNCS: u64 = 5;
 /// Names in one gap, at most.
 const MAX_NAMES: usize = 5;
+
+/// An address that a node advertises to clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientPort {
+    /// Id of the node.
+    pub node: u64,
+    /// `HTTP`, `gRPC` or `Kafka`.
+    pub protocol: &'static str,
+    /// `host:port`.
+    pub address: String,
+}
+
+impl ClusterReport {
+    /// The ports for clients of the nodes that have answered, by node.
+    pub fn client_ports(&self) -> Vec<ClientPort> {
+        let mut ports = Vec::new();
+        for node in self.cluster.nodes.iter().filter(|node| node.pid.is_some()) {
+            for (protocol, address) in [("HTTP", &node.http), ("gRPC", &node.grpc), ("Kafka", &node.kafka)] {
+                ports.push(ClientPort { node: node.id, protocol, address: address.clone() });
+            }
+        }
+
+        ports.retain(|port| !port.address.is_empty());
+        ports
+    }
+
+    /// Records the [`ClusterReport::client_ports`] to which this machine cannot connect. They are gaps and no findings, because
+    /// clients on other machines may reach them.
+    pub fn set_unreachable_ports(&mut self, ports: &[ClientPort]) {
+        let gaps = ports.chunk_by(|one, other| one.node == other.node).map(unreachable_ports);
+        self.judge(gaps.collect());
+    }
+}
+
+/// `ports`: at least one, all of the same node.
+fn unreachable_ports(ports: &[ClientPort]) -> Gap {
+    let node = ports[0].node;
+    let names = Vec::from_iter(ports.iter().map(|port| format!("{} at {}", port.protocol, port.address))).join(", ");
+    let text = format!(
+        "clients may not reach node {node}: this machine cannot connect to {names}. If it should, check the firewalls and the advertised addresses"
+    );
+    Gap { subject: Subject::Port, text }
+}
 
 impl Diagnostics {
     /// All gaps.

@@ -44,6 +44,8 @@ pub enum Subject {
     Node,
     /// Whether a link works.
     Link,
+    /// Whether clients reach a port.
+    Port,
     /// The lag of consumers.
     Consumers,
     /// The speed of a disk.
@@ -97,7 +99,7 @@ impl Gap {
     fn affects(&self, page: Page) -> bool {
         match self.subject {
             Subject::Node => true,
-            Subject::Link => page == Page::Nodes,
+            Subject::Link | Subject::Port => page == Page::Nodes,
             Subject::Consumers => matches!(page, Page::Nodes | Page::Consumers),
             Subject::Disks => matches!(page, Page::Nodes | Page::Disks),
             // A disk to which nothing is written delays nobody.

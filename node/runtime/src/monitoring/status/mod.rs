@@ -26,6 +26,7 @@ pub use self::{
         MissingSource, NearLimit, NodeState, OtherFiles, PartitionMismatch, ResourceUsage, ServiceBacklog,
         StageLatency, StoppedService, TimeAhead, TopicUsage,
     },
+    gaps::ClientPort,
     health::{Finding, Gap, Health, Subject, Verdict, show_findings, show_gaps},
     warnings::{show_seconds, show_size},
 };
@@ -249,10 +250,15 @@ impl ClusterReport {
         let clocks = statuses.iter().filter_map(|status| Some((status.node, status.clock?))).collect();
         let views = statuses.into_iter().map(|status| (status.node, status.views)).collect();
         let mut report = ClusterReport { cluster, views, clocks, diagnostics };
-
-        let findings = [report.problems(), report.warnings()].concat();
-        report.diagnostics.health = Health::new(findings, report.diagnostics.gaps(), report.cluster.nodes.len());
+        report.judge(Vec::new());
         report
+    }
+
+    /// Sets the verdict. `other_gaps`: those that the answers of the nodes do not show.
+    fn judge(&mut self, other_gaps: Vec<Gap>) {
+        let findings = [self.problems(), self.warnings()].concat();
+        let gaps = [self.diagnostics.gaps(), other_gaps].concat();
+        self.diagnostics.health = Health::new(findings, gaps, self.cluster.nodes.len());
     }
 
     /// The report in its JSON format.

@@ -315,6 +315,24 @@ fn node_with_many_failed_checks_is_one_problem() {
 }
 
 #[test]
+fn unreachable_client_ports_are_a_gap_that_is_not_waited_for() {
+    let mut reports = Reports::healthy();
+    for status in &mut reports.0.statuses {
+        status.nodes[1].http = "b:8000".into();
+        status.nodes[1].kafka = "b:9092".into();
+    }
+    let mut report = reports.of_cluster();
+    let ports = report.client_ports();
+    report.set_unreachable_ports(&ports);
+
+    let text = report.health().to_string();
+    let gap =
+        "incomplete: clients may not reach node 2: this machine cannot connect to HTTP at b:8000, Kafka at b:9092.";
+    assert!(text.starts_with("healthy, as far as known: ") && text.contains(gap), "{text}");
+    assert!(report.health().passes(true) && report.health().unsettled().is_empty());
+}
+
+#[test]
 fn leader_that_is_out_of_reach_is_named() {
     let mut reports = Reports::healthy();
     reports.0.statuses.remove(0);
