@@ -95,7 +95,7 @@ async fn repair_wal(controller: Arc<Controller>, balancer: Arc<LeadershipBalance
         if let Some(reason) = fatal
             && can_be_spared(&controller).await
         {
-            host.vitals.leave();
+            host.vitals.leave_before_halt();
             host.peers.announce(host.vitals.own_condition());
             balancer.transfer_all().await;
             return host.wal.halter().halt(reason);

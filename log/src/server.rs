@@ -406,8 +406,8 @@ fn condition_of(condition: &pb::NodeCondition) -> Condition {
         pb::DiskSpace::Low => Space::Low,
         pb::DiskSpace::Full => Space::Full,
     };
-    let pb::NodeCondition { writes_overdue, leaving, clock_wrong, .. } = *condition;
-    Condition { space, writes_overdue, leaving, clock_wrong }
+    let pb::NodeCondition { writes_overdue, leaving, halting, clock_wrong, .. } = *condition;
+    Condition { space, writes_overdue, leaving, halting, clock_wrong }
 }
 
 /// Sends responses and acks on a connection.

@@ -9,6 +9,7 @@ use corduroy_log::{
     Retention,
     backup::RestoreSource,
     offline::{DumpEnd, dump},
+    telemetry::{ElectionReason, LeaderChange},
     testing::{Corruption, ImageFile, RestoredCluster, Sim, SimCluster},
     wal::read_offline,
 };
@@ -212,6 +213,11 @@ fn damaged_header_halts_node_when_the_others_can_spare_it() {
         wait_until(&sim, "node 1 halts", || sim.halted(1).is_some()).await;
         assert!(matches!(sim.halted(1), Some(Halt::Corrupt(what)) if what.contains(&file)));
         append(&cluster, TOPIC, RECORDS + 1..RECORDS + 2).await;
+
+        sim.sleep(2 * SECOND).await;
+        let changes = cluster.on(2, async |log| log.take_leader_changes()).await.unwrap();
+        let is_halt = |change: &LeaderChange| change.previous == Some(1) && change.reason == ElectionReason::Halted;
+        assert!(changes.iter().any(is_halt), "{changes:?}");
     });
 }
 

@@ -41,6 +41,7 @@ pub(super) enum LeaderEnd {
 /// The reason for an election. `condition` is the last one that the node of the previous leader has reported.
 fn election_reason(end: LeaderEnd, condition: Condition) -> ElectionReason {
     match end {
+        LeaderEnd::Transferred | LeaderEnd::Died if condition.halting => ElectionReason::Halted,
         // The process of a node that shuts down may end before its successor is known.
         LeaderEnd::Transferred | LeaderEnd::Died if condition.leaving => ElectionReason::Shutdown,
         LeaderEnd::Died => ElectionReason::ProcessDied,
@@ -161,5 +162,13 @@ mod tests {
     fn process_that_ends_after_announcing_its_shutdown_has_not_died() {
         let reason = |leaving| election_reason(LeaderEnd::Died, Condition { leaving, ..Condition::default() });
         assert_eq!([reason(true), reason(false)], [ElectionReason::Shutdown, ElectionReason::ProcessDied]);
+    }
+
+    #[test]
+    fn halt_is_a_fault_although_the_node_has_announced_it() {
+        let halting = Condition { leaving: true, halting: true, ..Condition::default() };
+        let reasons = [LeaderEnd::Transferred, LeaderEnd::Died].map(|end| election_reason(end, halting));
+        assert_eq!(reasons, [ElectionReason::Halted; 2]);
+        assert!(ElectionReason::Halted.is_fault());
     }
 }

@@ -75,8 +75,14 @@ impl Session {
             Space::Low => DiskSpace::Low,
             Space::Full => DiskSpace::Full,
         };
-        let Condition { writes_overdue, leaving, clock_wrong, .. } = condition;
-        self.outbox.send(Body::Condition(NodeCondition { space: space.into(), writes_overdue, leaving, clock_wrong }));
+        let Condition { writes_overdue, leaving, halting, clock_wrong, .. } = condition;
+        self.outbox.send(Body::Condition(NodeCondition {
+            space: space.into(),
+            writes_overdue,
+            leaving,
+            halting,
+            clock_wrong,
+        }));
     }
 
     /// Sends this node's clock reading.

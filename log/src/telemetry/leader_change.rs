@@ -30,6 +30,8 @@ pub enum ElectionReason {
     Timeout,
     /// The process of the leader ended without a shutdown.
     ProcessDied,
+    /// The leader handed over, because its node had to halt, for example after finding corruption.
+    Halted,
     /// The leader reached no majority for a while, and then went on in the same term. Only the leader reports this.
     MajorityLost,
     /// The disk of the leader was too slow, or its entries reached no majority.
@@ -48,9 +50,10 @@ pub enum ElectionReason {
 
 impl ElectionReason {
     /// All reasons.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Timeout,
         Self::ProcessDied,
+        Self::Halted,
         Self::MajorityLost,
         Self::SlowWrites,
         Self::DiskFull,
@@ -65,6 +68,7 @@ impl ElectionReason {
         match self {
             Self::Timeout => "timeout",
             Self::ProcessDied => "process-died",
+            Self::Halted => "halted",
             Self::MajorityLost => "majority-lost",
             Self::SlowWrites => "slow-writes",
             Self::DiskFull => "disk-full",

@@ -12,6 +12,8 @@ pub(crate) struct Condition {
     pub writes_overdue: bool,
     /// The node is about to stop.
     pub leaving: bool,
+    /// It is leaving because of a fault.
+    pub halting: bool,
     /// Its clock is far from those of its peers.
     pub clock_wrong: bool,
 }

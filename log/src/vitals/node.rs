@@ -38,6 +38,8 @@ pub(crate) struct Vitals {
     any_low: AtomicBool,
     /// See [`Vitals::leave`].
     leaving: AtomicBool,
+    /// See [`Vitals::leave_before_halt`].
+    halting: AtomicBool,
     /// When a write was last found to be overdue, or a leadership was given up ([`Vitals::note_stall`]).
     overdue: Mutex<Option<Instant>>,
     clock: Arc<dyn Clock>,
@@ -72,6 +74,7 @@ impl Vitals {
             others: Mutex::new(others),
             any_low: AtomicBool::new(false),
             leaving: AtomicBool::new(false),
+            halting: AtomicBool::new(false),
             overdue: Mutex::default(),
             clock,
             clocks: Mutex::new(clocks),
@@ -138,8 +141,9 @@ impl Vitals {
 
         let writes_overdue = overdue.is_some_and(|seen| seen.elapsed() < OVERDUE_FOR);
         let leaving = self.leaving.load(Ordering::Relaxed);
+        let halting = leaving && (self.halting.load(Ordering::Relaxed) || self.wal.halter().reason().is_some());
         let clock_wrong = !self.trusts_clock();
-        Condition { space: self.space(), writes_overdue, leaving, clock_wrong }
+        Condition { space: self.space(), writes_overdue, leaving, halting, clock_wrong }
     }
 
     /// Records that this node gives up a leadership because no majority takes its entries (R68). Its writes count as
@@ -181,6 +185,12 @@ impl Vitals {
     /// Marks this node as stopping, so that no peer transfers leadership to it. `false`: it was marked before.
     pub(crate) fn leave(&self) -> bool {
         !self.leaving.swap(true, Ordering::Relaxed)
+    }
+
+    /// As [`Vitals::leave`], for a node that halts once it has transferred its leaderships. Its peers report that as a fault.
+    pub(crate) fn leave_before_halt(&self) {
+        self.halting.store(true, Ordering::Relaxed);
+        self.leave();
     }
 
     pub(crate) fn is_leaving(&self) -> bool {

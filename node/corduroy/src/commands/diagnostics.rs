@@ -92,7 +92,7 @@ Examples:
   corduroy elections --since 2026-11-27
 
 JSON: {\"elections\":[{\"at\",\"partition\",\"term\",\"leader\",\"previous\",\"reason\",\"leaderlessSeconds\"}],\"silentNodes\",\"conditions\",\"unknown\"}, newest first. \
-reason is timeout, process-died, majority-lost, slow-writes, disk-full, wrong-clock, shutdown, rebalance or start. For start, previous and \
+reason is timeout, process-died, halted, majority-lost, slow-writes, disk-full, wrong-clock, shutdown, rebalance or start. For start, previous and \
 leaderlessSeconds are null.")]
 pub(super) struct ElectionsArgs {
     /// A time (RFC 3339), the start of a day in UTC, or an age such as -7d.

@@ -383,7 +383,7 @@ pub struct Election {
     pub leader: u64,
     /// The one before it. Null: no replica has known one since it started.
     pub previous: Option<u64>,
-    /// `timeout`, `process-died`, `majority-lost`, `slow-writes`, `disk-full`, `wrong-clock`, `shutdown`, `rebalance` or `start`.
+    /// `timeout`, `process-died`, `halted`, `majority-lost`, `slow-writes`, `disk-full`, `wrong-clock`, `shutdown`, `rebalance` or `start`.
     pub reason: String,
     /// Time without a leader. Null without `previous`.
     pub leaderless_seconds: Option<f64>,

@@ -531,6 +531,7 @@ impl Election {
                 "it lost contact with the others (one side was paused, overloaded or cut off)"
             }
             Some(ElectionReason::ProcessDied) => "its process died",
+            Some(ElectionReason::Halted) => "it halted because of a fault, which its log names",
             Some(ElectionReason::MajorityLost) => "it reached no majority for a while, and then led again",
             Some(ElectionReason::SlowWrites) => "its writes were too slow",
             Some(ElectionReason::DiskFull) => "its disk was nearly full",
