@@ -1,6 +1,9 @@
 //! The pages "Latency", "Disks", "Elections" and "Backups". Each shows a part of `GET /_corduroy/diagnostics`.
 use super::{format, page_request::PageRequest};
-use crate::monitoring::status::{Diagnostics, Finding, Health, Page, Severity};
+use crate::{
+    api::http::html,
+    monitoring::status::{Diagnostics, Finding, Health, Page, Severity},
+};
 use askama::Template;
 use axum::response::Response;
 use jiff::{SignedDuration, Timestamp};
@@ -42,6 +45,26 @@ impl<'a> Findings<'a> {
     fn has_links(&self) -> bool {
         self.page == Page::Nodes
     }
+}
+
+/// A text of `status` as a sentence in HTML, with the parts between backticks as code. Only a plain first word gets a capital
+/// letter: a command, a path or the name of a partition keeps its spelling.
+fn sentence(text: &str) -> String {
+    let mut text = html(text);
+    let first_word = text.split(' ').next().unwrap_or_default();
+    if !first_word.is_empty() && first_word.bytes().all(|byte| byte.is_ascii_lowercase()) {
+        text[..1].make_ascii_uppercase();
+    }
+
+    let mut marked = String::new();
+    let mut rest = text.as_str();
+    while let Some((before, after)) = rest.split_once('`')
+        && let Some((code, after)) = after.split_once('`')
+    {
+        marked.extend([before, "<code>", code, "</code>"]);
+        rest = after;
+    }
+    format!("{marked}{rest}.")
 }
 
 /// The CSS class for a finding.
@@ -92,4 +115,21 @@ fn growth(bytes: &i64) -> String {
 /// For the templates: a number of seconds, in a fitting unit.
 fn whole_seconds(seconds: &u64) -> String {
     format::seconds(*seconds as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sentence_keeps_the_spelling_of_commands_and_names() {
+        for (text, expected) in [
+            ("node 1 is <b>down</b>", "Node 1 is &lt;b&gt;down&lt;/b&gt;."),
+            ("`corduroy members` shows `it`", "<code>corduroy members</code> shows <code>it</code>."),
+            ("_cluster/0 has no leader", "_cluster/0 has no leader."),
+            ("docs/operate/limits.md says ` why", "docs/operate/limits.md says ` why."),
+        ] {
+            assert_eq!(sentence(text), expected);
+        }
+    }
 }

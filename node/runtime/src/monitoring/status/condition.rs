@@ -48,6 +48,8 @@ pub enum Page {
     Timers,
     /// Inputs that have failed.
     DeadLetters,
+    /// Recent errors of all nodes.
+    Errors,
 }
 
 impl Page {
@@ -64,6 +66,7 @@ impl Page {
             Page::Services => "/services",
             Page::Timers => "/timers",
             Page::DeadLetters => "/dead-letters",
+            Page::Errors => "/errors",
         }
     }
 
@@ -77,10 +80,10 @@ impl Page {
         }
     }
 
-    /// The command that shows the same. `None`: that is `status` itself.
+    /// The command that shows the same. `None`: that is `status` itself, or there is none.
     pub(super) fn command(self) -> Option<&'static str> {
         match self {
-            Page::Nodes => None,
+            Page::Nodes | Page::Errors => None,
             Page::Topics => Some("topics list"),
             Page::Services => Some("services list"),
             Page::DeadLetters => Some("dead-letters list"),
@@ -171,7 +174,7 @@ conditions! {
     /// A loop of a service, a projection or a call of a webhook has failed in the last two minutes.
     LoopFails "loop-fails" Warning Nodes;
     /// A request was answered with 500, or a webhook has missed events, in the last ten minutes.
-    RecentErrors "recent-errors" Warning Nodes;
+    RecentErrors "recent-errors" Warning Errors;
     /// A view fails, or is being rebuilt.
     ViewUnavailable "view-unavailable" Warning Nodes;
     /// A service or a projection reads a topic that does not exist.
