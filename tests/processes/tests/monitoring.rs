@@ -126,7 +126,7 @@ async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     fires("CorduroyConsumerBehind").await;
 
     let disk = &answer("disks --format json")["disks"][0];
-    assert!(disk["topics"][0]["topic"] == "clicks" && disk["secondsLeft"].is_u64(), "{disk}");
+    assert!(disk["topics"][0]["topic"] == "clicks" && disk["topics"][0]["bytesPerDay"].as_i64() > Some(0), "{disk}");
     fires("CorduroyDiskFillsUp").await;
     if let Some(prometheus) = &prometheus {
         says(&cluster, &["disks", "status"], &["will be full in", "topic clicks grows"]).await;

@@ -12,6 +12,8 @@ const SHORT_INTERVAL: Duration = Duration::from_mins(1);
 const OTHER_FILES_FACTOR: u64 = 20;
 /// Growth is averaged over at least this time, so that a burst of appends right after the start is not extrapolated to a whole day.
 const MIN_OBSERVED: Duration = Duration::from_secs(60);
+/// Before [`MIN_OBSERVED`] has passed, there is a forecast only if the disk is full within this many seconds.
+const IMMINENT: u64 = 3600;
 const DAY: f64 = 86_400.0;
 /// A disk that lasts longer than this many days never fills.
 const MAX_DAYS: f64 = 36_500.0;
@@ -105,13 +107,16 @@ impl Growth {
             .min_by_key(|other| seconds_to_take(other, room))
             .filter(|other| by_topics.is_none_or(|left| seconds_to_take(other, room) < left));
 
+        let seconds_left = other_files.map(|other| seconds_to_take(&other, room)).or(by_topics);
+        let seconds_left = seconds_left.filter(|left| observed >= MIN_OBSERVED || *left < IMMINENT);
+
         Some(DiskGrowth {
             free_bytes: disk.free,
             total_bytes: disk.total,
             low_bytes: disk.low,
             observed: micros(observed),
-            seconds_left: other_files.map(|other| seconds_to_take(&other, room)).or(by_topics),
-            other_files,
+            seconds_left,
+            other_files: seconds_left.and(other_files),
             topics,
         })
     }
@@ -184,6 +189,22 @@ mod tests {
         }
         let kept: Vec<_> = growth.long.iter().map(|sample| sample.sizes["clicks"].log_bytes).collect();
         assert_eq!(kept, [30, 60]);
+    }
+
+    #[test]
+    fn short_measurement_forecasts_only_a_disk_that_is_full_soon() {
+        let mut growth = Growth::default();
+        growth.sample(Duration::ZERO, 0, Sizes::new);
+        let sizes = Sizes::from([("clicks".into(), TopicSize { replicas: 1, log_bytes: 60, ..TopicSize::default() })]);
+        let has_forecast = |seconds, free| {
+            let disk = DiskSpace { space: Space::Plenty, free, total: free, low: 0, resume: 0 };
+            let forecast = growth.forecast(Duration::from_secs(seconds), &sizes, &disk, |_| None);
+            forecast.expect("there is a sample").seconds_left.is_some()
+        };
+
+        assert!(!has_forecast(7, 500_000));
+        assert!(has_forecast(7, 600));
+        assert!(has_forecast(60, 500_000));
     }
 
     #[test]

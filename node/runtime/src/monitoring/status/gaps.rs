@@ -120,8 +120,8 @@ impl Diagnostics {
     }
 
     fn unknown_growth(&self) -> Vec<String> {
-        let is_measured = |node: u64| self.disks.iter().any(|disk| disk.node == node && disk.is_measured());
-        let new = self.name_nodes(|node| !is_measured(node));
+        let known = Vec::from_iter(self.disks.iter().filter(|disk| disk.is_measured() || disk.seconds_left.is_some()));
+        let new = self.name_nodes(|node| known.iter().all(|disk| disk.node != node));
         Vec::from_iter(
             new.map(|nodes| format!("the growth of the disk is unknown until a minute after the start, on {nodes}")),
         )

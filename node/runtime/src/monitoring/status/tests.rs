@@ -333,6 +333,13 @@ fn unreachable_client_ports_are_a_gap_that_is_not_waited_for() {
 }
 
 #[test]
+fn disk_that_is_full_soon_after_the_start_has_no_unknown_growth() {
+    let reports = Reports::with(Condition::DiskFillsUp);
+    let text = reports.edit(|seen| seen.disk.iter_mut().for_each(|disk| disk.observed = 7 * SECOND)).text();
+    assert!(text.contains("node 1 will be full in 16 s") && text.ends_with("the start, on nodes 2, 3\n"), "{text}");
+}
+
+#[test]
 fn leader_that_is_out_of_reach_is_named() {
     let mut reports = Reports::healthy();
     reports.0.statuses.remove(0);
