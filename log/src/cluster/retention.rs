@@ -88,6 +88,8 @@ impl RetentionTask {
 
         let delay = match partition.expired_offset(retention) {
             Some(expired) => Box::pin(self.trim(&partition, retention, expired)).await.err(),
+            // The events of the cluster map have no deadline, and no operator has chosen their retention.
+            None if partition.id() == PartitionId::CLUSTER => None,
             None => partition.clock_delay(retention),
         };
         partition.set_trim_delay(delay);

@@ -96,7 +96,9 @@ pub enum RetentionDelay {
     #[error("the cluster is held since its restore; once it is resumed, it deletes up to {0} of them")]
     Held(u64),
     /// No majority of the clocks confirms the age of the records.
-    #[error("no majority of the nodes agrees on the time: check their clocks, and start those that are down")]
+    #[error(
+        "no majority of the nodes confirms the time: start those that are down, and check their links and their clocks"
+    )]
     UnconfirmedTime,
     /// This node cannot write or rewrite a file. The text says why.
     #[error("{0}")]
@@ -401,7 +403,9 @@ impl Partition {
             core.raft.trigger().snapshot().await.map_err(io::Error::other)?;
         }
 
-        let for_answers = (unneeded_end < trimmed_end).then_some(RetentionDelay::Idempotency);
+        // Once a retention is removed, the answers among its deleted records expire by themselves. Only a low disk cannot wait.
+        let matters = !rules.keeps_history || rules.is_low;
+        let for_answers = (matters && unneeded_end < trimmed_end).then_some(RetentionDelay::Idempotency);
         Ok(for_answers.or((goal_end < unneeded_end).then_some(RetentionDelay::Backup)))
     }
 

@@ -87,6 +87,15 @@ fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
         assert_eq!(delay, Some(RetentionDelay::Idempotency));
         assert_eq!(cluster.command_as::<Counter>(id, "ann", &()).await.unwrap().value, 1);
 
+        // Without a retention, the answers delay nothing.
+        let keep_all = async |log: Log| log.set_retention(Counter::NAME, Retention::ALL).await;
+        cluster.logs().on(1, keep_all).await.unwrap().unwrap();
+        sim.sleep(10 * SECOND).await;
+        let delay = cluster.logs().log(1).unwrap().partition(Counter::NAME, 0).unwrap().retention_delay();
+        assert_ne!(delay, Some(RetentionDelay::Idempotency));
+        let retain = async |log: Log| log.set_retention(Counter::NAME, SHORT).await;
+        cluster.logs().on(1, retain).await.unwrap().unwrap();
+
         // Node 3 gets the state as a snapshot.
         cluster.kill(3);
         sim.sleep(100 * SECOND).await;
