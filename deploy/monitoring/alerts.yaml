@@ -1,5 +1,6 @@
 # Alert rules for Prometheus: one for each condition of `status`. docs/operate/monitoring.md explains them.
 # The nodes judge the conditions, and export them as `corduroy_condition`. The rules only say how long one must last.
+# A node exports only its own view: a peer that it cannot reach may be down, or may run behind a broken link.
 # They expect one job for each cluster, and scrapes at least every 30 seconds.
 groups:
   - name: corduroy
@@ -10,8 +11,8 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "A node does not answer"
-          description: "`status --cluster-key FILE` names the node, also without a majority."
+          summary: "A node is down, or another node or Prometheus cannot reach it"
+          description: "`status --cluster-key FILE` names the node, and tells a stopped node from a broken link, also without a majority."
 
       - alert: CorduroyServiceStopped
         expr: max by (job) (corduroy_condition{condition="service-stopped"}) > 0
@@ -26,8 +27,8 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "A service has fewer running nodes than it needs, or cannot start"
-          description: "`status` names the cause, and what helps."
+          summary: "A node reaches fewer nodes of a service than it needs, or the service cannot start"
+          description: "The missing nodes may run behind a broken link. `status` names the cause, and what helps."
 
       - alert: CorduroyDiskFull
         expr: max by (job) (corduroy_condition{condition="disk-full"}) > 0
@@ -64,8 +65,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "A partition has no leader, so it accepts no writes"
-          description: "`status` names the cause, and what helps."
+          summary: "A node reaches no leader of a partition"
+          description: "The partition accepts no writes, unless its leader runs behind a broken link. `status` names the cause, and what helps."
 
       - alert: CorduroyNoDiagnostics
         expr: max by (job) (corduroy_condition{condition="no-diagnostics"}) > 0
@@ -88,8 +89,8 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Two running nodes have no direct connection"
-          description: "`status` names the cause, and what helps."
+          summary: "Two nodes reach each other only through a third one"
+          description: "`status` names the link. Without any route between them, CorduroyNodeDown fires instead."
 
       - alert: CorduroyPartitionsMove
         expr: max by (job) (corduroy_condition{condition="partitions-move"}) > 0
