@@ -322,6 +322,14 @@ groups:
           summary: "Only some nodes have a Kafka port"
           description: "`status` names the cause, and what helps."
 
+      - alert: CorduroyTimingMismatch
+        expr: max by (job) (corduroy_condition{condition="timing-mismatch"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The heartbeats of one node are too rare for the election timeout of another one"
+          description: "`status` names the cause, and what helps."
+
       - alert: CorduroyWrongClock
         expr: max by (job) (corduroy_condition{condition="wrong-clock"}) > 0
         for: 5m

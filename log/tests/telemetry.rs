@@ -41,6 +41,27 @@ fn new_leader_knows_why_the_previous_one_has_ended() {
 }
 
 #[test]
+fn node_knows_the_peers_whose_heartbeats_are_too_rare_for_it() {
+    let sim = &Sim::seed(1);
+    sim.run(async {
+        let cluster = SimCluster::with_config(sim, 3, |config| {
+            if config.node == 2 {
+                config.timing.heartbeat = SECOND;
+                config.timing.election_min = 5 * SECOND;
+                config.timing.election_max = 7 * SECOND;
+            }
+        });
+        cluster.start().await;
+        sim.sleep(10 * SECOND).await;
+
+        for (node, expected) in [(1, vec![2]), (2, vec![]), (3, vec![2])] {
+            let found = cluster.on(node, async |log| log.timing_mismatches()).await.unwrap();
+            assert_eq!(Vec::from_iter(found.iter().map(|mismatch| mismatch.peer)), expected);
+        }
+    });
+}
+
+#[test]
 fn leader_reports_each_time_without_a_majority() {
     let sim = &Sim::seed(1);
     sim.run(async {

@@ -458,6 +458,7 @@ impl Controller {
             builds: self.builds.clone(),
             protocol: self.protocol,
             stopped: self.stops.to_wire(),
+            heartbeat_millis: u64::try_from(self.host.timing.heartbeat.as_millis()).unwrap_or(u64::MAX),
             ..self.address.to_wire()
         }
     }

@@ -14,8 +14,8 @@ use crate::{
 use corduroy_proto::{
     Consistency, Removal,
     v1::{
-        NodeLeaves, NodeStays, ServiceBuild, SourceOffsetRequest, WithoutNode, cluster_event::Event, peer_request,
-        peer_response,
+        NodeLeaves, NodeStays, ServiceBuild, SourceOffsetRequest, TimingMismatch, WithoutNode, cluster_event::Event,
+        peer_request, peer_response,
     },
 };
 
@@ -83,6 +83,24 @@ impl Log {
             }
         });
         members.collect()
+    }
+
+    /// The other members whose heartbeat interval is more than half of this node's shortest election timeout. This node may
+    /// replace them as leaders although they work.
+    #[doc(hidden)]
+    pub fn timing_mismatches(&self) -> Vec<TimingMismatch> {
+        let election_min_millis = u64::try_from(self.timing().election_min.as_millis()).unwrap_or(u64::MAX);
+        let controller = self.controller();
+        let map = controller.map.get();
+
+        let mut mismatches = Vec::new();
+        for peer in controller.members.all_in(&map).into_iter().map(|address| address.id) {
+            let heartbeat_millis = map.registration(peer).map_or(0, |node| node.heartbeat_millis);
+            if peer != self.node() && heartbeat_millis > election_min_millis / 2 {
+                mismatches.push(TimingMismatch { peer, heartbeat_millis, election_min_millis });
+            }
+        }
+        mismatches
     }
 
     /// The partitions led by this node whose replicas are being moved. If it leads `_cluster/0`, also those that should

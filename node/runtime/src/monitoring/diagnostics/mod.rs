@@ -128,6 +128,7 @@ impl Observations {
             missing_sources: missing_sources(log, registry),
             lacks_kafka_port: lacks_kafka_port(log),
             time_ahead: time_ahead(log),
+            timing_mismatches: log.timing_mismatches(),
         }
     }
 

@@ -211,6 +211,8 @@ conditions! {
     PartitionMismatch "partition-mismatch" Warning Services;
     /// Only some nodes have a Kafka port.
     MissingKafkaPort "missing-kafka-port" Warning Nodes;
+    /// The heartbeats of one node are too rare for the election timeout of another one.
+    TimingMismatch "timing-mismatch" Warning Elections;
     /// The clock of a node is wrong, so the node cannot lead.
     WrongClock "wrong-clock" Warning Nodes;
     /// The log time of a partition is more than a minute ahead of the clocks.

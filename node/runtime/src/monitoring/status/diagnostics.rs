@@ -102,6 +102,20 @@ pub struct NodeState {
     pub lacks_kafka_port: bool,
     /// Of the partitions that it leads, the one whose log time is furthest ahead, if by more than a minute.
     pub time_ahead: Option<TimeAhead>,
+    /// The other members whose heartbeats are too rare for its election timeout.
+    pub timing_mismatches: Vec<TimingMismatch>,
+}
+
+/// A member whose heartbeat interval is more than half of the election timeout of another node.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TimingMismatch {
+    /// Id of the member.
+    pub peer: u64,
+    /// Its `timing.heartbeat`.
+    pub heartbeat_millis: u64,
+    /// The `timing.election_min` of the other node.
+    pub election_min_millis: u64,
 }
 
 /// How much a process uses of a limit of the operating system.
@@ -638,7 +652,14 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             missing_sources: state.missing_sources.into_iter().map(source).collect(),
             lacks_kafka_port: state.lacks_kafka_port,
             time_ahead: state.time_ahead.map(time_ahead),
+            timing_mismatches: state.timing_mismatches.into_iter().map(TimingMismatch::from).collect(),
         }
+    }
+}
+
+impl From<v1::TimingMismatch> for TimingMismatch {
+    fn from(v1::TimingMismatch { peer, heartbeat_millis, election_min_millis }: v1::TimingMismatch) -> Self {
+        TimingMismatch { peer, heartbeat_millis, election_min_millis }
     }
 }
 

@@ -153,6 +153,13 @@ impl Reports {
             Condition::MemoryLimit => state.memory = Some(v1::ResourceUsage { used: 800, limit: 1000 }),
             Condition::PartitionMismatch => seen.partition_mismatches.push(v1::PartitionMismatch::default()),
             Condition::MissingKafkaPort => state.lacks_kafka_port = true,
+            Condition::TimingMismatch => {
+                state.timing_mismatches.push(v1::TimingMismatch {
+                    peer: 2,
+                    heartbeat_millis: 1000,
+                    election_min_millis: 250,
+                });
+            }
             Condition::WrongClock => status.clock = Some(ClockStatus { ahead: Some(-2_500_000), wrong: true }),
             Condition::LogTimeAhead => {
                 state.time_ahead = Some(v1::TimeAhead { partition: "notes/0".into(), ahead: HOUR })

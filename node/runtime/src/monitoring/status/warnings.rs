@@ -2,7 +2,7 @@
 use super::{
     BrokenLink, ClusterReport, Condition, Consumer, Diagnostics, DiskUsage, Election, Finding, HeldWork, Hold,
     LargeAggregate, MissingSource, NearLimit, NodeState, PartitionMismatch, ResourceUsage, ServiceBacklog,
-    StageLatency, TimeAhead, TopicUsage, health::counted,
+    StageLatency, TimeAhead, TimingMismatch, TopicUsage, health::counted,
 };
 use corduroy_client::{NodeView, PartitionView};
 use corduroy_log::telemetry::ElectionReason;
@@ -64,6 +64,7 @@ impl ClusterReport {
         found.extend(self.cluster.nodes.iter().flat_map(|node| self.clock_and_views(node)));
         found.extend(seen.nodes.iter().flat_map(report_node));
         found.extend(seen.nodes.iter().flat_map(report_resources));
+        found.extend(seen.nodes.iter().flat_map(report_timing_mismatches));
         found.extend(seen.missing_sources());
         found.extend(seen.time_ahead());
         found.extend(seen.broken_links.iter().filter(|link| !seen.is_new(link)).map(report_broken_link));
@@ -307,6 +308,19 @@ fn report_resources(state: &NodeState) -> Vec<Finding> {
         found.push(Finding::new(Condition::MemoryLimit, text, advice));
     }
     found.into_iter().map(|finding| finding.on(node)).collect()
+}
+
+fn report_timing_mismatches(state: &NodeState) -> Vec<Finding> {
+    let node = state.node;
+    let finding = |&TimingMismatch { peer, heartbeat_millis, election_min_millis }: &TimingMismatch| {
+        let text = format!(
+            "node {peer} has a `timing.heartbeat` of {heartbeat_millis} ms, which is too long for the `timing.election_min` of node {node}, {election_min_millis} ms"
+        );
+        let advice = "a leader with such heartbeats is replaced although it works. Give all nodes the same `timing` settings: \
+                      each election timeout must be at least twice the longest heartbeat";
+        Finding::new(Condition::TimingMismatch, text, advice).on(peer)
+    };
+    state.timing_mismatches.iter().map(finding).collect()
 }
 
 fn report_wrong_clock(node: u64, clock: &ClockStatus) -> Finding {
