@@ -114,7 +114,10 @@ impl Partition {
     /// The Raft index from which on no command batch is missing, not even one without events. 0: the replica has all.
     #[doc(hidden)]
     pub fn first_complete_index(&self) -> u64 {
-        self.core.applied.log_start().history
+        let Some(base) = self.core.applied.base_with_archive().map(|base| base.summary) else { return 0 };
+        // A log that has only had bookkeeping is purged without a retention, and loses no command batch by that.
+        let has_all = base.start.position.offset == 0 && base.eventless_bytes == 0;
+        if has_all { 0 } else { base.start.history }
     }
 
     /// The accepted command batches from a Raft index on, with their indexes, also those without events. At least one if there is one,

@@ -159,6 +159,10 @@ pub(super) fn gap_text(gap: &Gap) -> String {
         Gap::Deleted { partition, before } => {
             format!("the steps of {partition} before {} are no longer kept", time::show(*before))
         }
+        Gap::Compacted { partition, before } => format!(
+            "a compaction may have removed steps of {partition} before {}, but only those without events, such as refusals",
+            time::show(*before)
+        ),
         Gap::Hidden { services } => format!("you may not read {services} of the services"),
         Gap::Earlier { steps } => format!("{steps} earlier steps with this key are left out"),
         Gap::Cut { steps } => {

@@ -40,8 +40,10 @@ use futures::future::join_all;
 pub(crate) enum Gap {
     /// No replica of a partition has answered.
     Unreadable { partition: String, why: String },
-    /// A retention or a compaction has deleted steps.
+    /// A retention has deleted steps.
     Deleted { partition: String, before: u64 },
+    /// A compaction may have removed steps without events. All others are kept.
+    Compacted { partition: String, before: u64 },
     /// The caller may not read this many services.
     Hidden { services: usize },
     /// This many earlier steps have the key, too.
@@ -53,6 +55,16 @@ pub(crate) enum Gap {
 }
 
 impl Gap {
+    /// The log time before which it lies, if it is at the start of a log.
+    fn end(&self) -> Option<u64> {
+        match self {
+            Gap::Deleted { before, .. } | Gap::Compacted { before, .. } | Gap::Unsearched { before, .. } => {
+                Some(*before)
+            }
+            Gap::Unreadable { .. } | Gap::Hidden { .. } | Gap::Earlier { .. } | Gap::Cut { .. } => None,
+        }
+    }
+
     fn unreadable(partition: String, error: &LogError) -> Self {
         Gap::Unreadable { partition, why: error.to_string() }
     }

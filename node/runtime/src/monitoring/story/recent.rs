@@ -38,7 +38,7 @@ pub(crate) struct Listed {
 pub(crate) struct Listing {
     /// Newest first.
     pub(crate) commands: Vec<Listed>,
-    /// The log time after which no command of a readable partition is missing. 0: none is.
+    /// The log time back to which all readable partitions were searched. 0: to their beginning.
     pub(crate) complete_since: u64,
     pub(crate) gaps: Vec<Gap>,
 }
@@ -53,7 +53,7 @@ pub(crate) async fn list(services: &Services, filter: &Filter) -> Listing {
     for mut steps in partitions {
         let mut collector = Collector { filter, answers: HashMap::new(), later: HashMap::new(), found: Vec::new() };
         let end = collector.read(&mut steps, share).await;
-        gaps.extend(end.unwrap_or_else(|error| Some(Gap::unreadable(steps.name(), &error))));
+        gaps.extend(end.unwrap_or_else(|error| vec![Gap::unreadable(steps.name(), &error)]));
 
         commands.append(&mut collector.found);
         commands.sort_by_key(|listed| Reverse(listed.step.time));
@@ -63,17 +63,12 @@ pub(crate) async fn list(services: &Services, filter: &Filter) -> Listing {
     // What is older than a full list would not be in it anyway.
     let oldest = commands.last().filter(|_| commands.len() == filter.limit);
     let wanted_since = oldest.map_or(filter.since, |listed| listed.step.time);
-    gaps.retain(|gap| end_of(gap).is_none_or(|before| before > wanted_since));
-    let complete_since = gaps.iter().filter_map(end_of).fold(wanted_since, u64::max);
-    Listing { commands, complete_since, gaps }
-}
+    gaps.retain(|gap| gap.end().is_none_or(|before| before > wanted_since));
 
-/// The log time before which a gap lies, if it is at the start of a log.
-fn end_of(gap: &Gap) -> Option<u64> {
-    match gap {
-        Gap::Deleted { before, .. } | Gap::Unsearched { before, .. } => Some(*before),
-        _ => None,
-    }
+    // The search goes on through a compacted log, which has all steps with events.
+    let limits = gaps.iter().filter(|gap| !matches!(gap, Gap::Compacted { .. }));
+    let complete_since = limits.filter_map(Gap::end).fold(wanted_since, u64::max);
+    Listing { commands, complete_since, gaps }
 }
 
 /// Collects the commands of one partition from its steps, newest first.
@@ -87,8 +82,8 @@ struct Collector<'a> {
 }
 
 impl Collector<'_> {
-    /// Reads until the filter is satisfied. Returns the gap at which it has stopped before that.
-    async fn read(&mut self, steps: &mut Steps<'_>, mut bytes_left: usize) -> Result<Option<Gap>, LogError> {
+    /// Reads until the filter is satisfied. Returns the gaps, also those before the commands that were asked for.
+    async fn read(&mut self, steps: &mut Steps<'_>, mut bytes_left: usize) -> Result<Vec<Gap>, LogError> {
         let mut end = steps.indexes.end;
         let mut entries = FIRST_WINDOW;
         let mut reached = steps.now;
@@ -96,7 +91,9 @@ impl Collector<'_> {
             let start = end.saturating_sub(entries).max(steps.indexes.start);
             let max_bytes = if entries == FIRST_WINDOW { usize::MAX } else { bytes_left };
             let Some(window) = steps.window(start..end, max_bytes).await? else {
-                return Ok(Some(Gap::Unsearched { partition: steps.name(), before: reached }));
+                let mut gaps = steps.losses().await?;
+                gaps.push(Gap::Unsearched { partition: steps.name(), before: reached });
+                return Ok(gaps);
             };
 
             window.steps.into_iter().rev().for_each(|step| self.take(steps, step));
@@ -110,11 +107,7 @@ impl Collector<'_> {
             entries = (entries * 2).min(MAX_WINDOW);
         }
 
-        // `list` drops this gap if it lies before the commands that were asked for.
-        if !steps.has_deleted() {
-            return Ok(None);
-        }
-        Ok(Some(Gap::Deleted { partition: steps.name(), before: steps.kept_since().await? }))
+        steps.losses().await
     }
 
     fn take(&mut self, partition: &Steps<'_>, step: Step) {

@@ -247,11 +247,8 @@ impl Search<'_> {
     }
 
     async fn has_deleted_since(&mut self, partition: usize, time: u64) -> bool {
-        if !self.partitions[partition].has_deleted() {
-            return false;
-        }
-        let result = self.partitions[partition].kept_since().await;
-        self.or_gap(partition, result).is_some_and(|kept| kept > time)
+        let result = self.partitions[partition].losses().await;
+        self.or_gap(partition, result).is_some_and(|losses| losses.iter().any(|gap| gap.end() > Some(time)))
     }
 
     /// Looks for the step that has caused a step of a partition.
@@ -518,9 +515,9 @@ impl Search<'_> {
 
     async fn add_last_gaps(&mut self) {
         for partition in std::mem::take(&mut self.deleted) {
-            let result = self.partitions[partition].kept_since().await;
-            let Some(before) = self.or_gap(partition, result) else { continue };
-            self.gaps.push(Gap::Deleted { partition: self.partitions[partition].name(), before });
+            let result = self.partitions[partition].losses().await;
+            let losses = self.or_gap(partition, result).unwrap_or_default();
+            self.gaps.extend(losses);
         }
         self.gaps.extend(self.is_cut.then_some(Gap::Cut { steps: self.found.len() }));
     }

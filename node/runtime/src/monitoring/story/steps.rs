@@ -1,5 +1,6 @@
 //! Reads the *steps* of one partition of a service (a step is one input with its results), and finds the causes and consequences of
 //! a step. There is no index: log time and the ids of timers and dead letters only rise, so a binary search finds the batch.
+use super::Gap;
 use crate::{engine::calls::Services, service::decode_error, telemetry::trace::TraceContext};
 use corduroy_log::{Consistency, LogError, Offset, PartitionId, Record, Term, batch::Batch};
 use corduroy_proto::runtime::{self as pb, query_call::What, step::Cause};
@@ -266,21 +267,39 @@ impl<'a> Steps<'a> {
         step.index >= self.first_complete
     }
 
-    /// The log time before which steps may be deleted. It may be later than the last deleted step, but is never earlier.
-    pub(super) async fn kept_since(&mut self) -> Result<u64, LogError> {
-        let mut first = self.indexes.start;
+    /// The gaps at the start of the log. Their times may be later than the last missing step, but are never earlier.
+    pub(super) async fn losses(&mut self) -> Result<Vec<Gap>, LogError> {
+        let mut gaps = Vec::new();
+        let mut kept_since = 0;
         if self.offsets.start > 0 {
-            // A batch without steps does not tell, and there may be millions in a row. So it counts as deleted up to the first event.
-            let first_event = self.time_of_first_event().await?.unwrap_or(u64::MAX);
-            first = self.search(&|header| Some(header.is_kept.unwrap_or(header.time >= first_event))).await?;
+            kept_since = self.kept_since().await?;
+            gaps.push(Gap::Deleted { partition: self.name(), before: kept_since });
         }
+
+        if self.first_complete > 0 {
+            let before = self.time_at(self.first_complete).await?;
+            gaps.extend((before > kept_since).then(|| Gap::Compacted { partition: self.name(), before }));
+        }
+        Ok(gaps)
+    }
+
+    /// The log time before which a retention has deleted steps.
+    async fn kept_since(&mut self) -> Result<u64, LogError> {
+        // A batch without steps does not tell, and there may be millions in a row. So it counts as deleted up to the first event.
+        let first_event = self.time_of_first_event().await?.unwrap_or(u64::MAX);
+        let first = self.search(&|header| Some(header.is_kept.unwrap_or(header.time >= first_event))).await?;
 
         let last_deleted =
             if first > self.indexes.start.max(self.first_complete) { self.probe(first - 1).await? } else { None };
         match last_deleted {
             Some(header) => Ok(header.time + 1),
-            None => Ok(self.probe(first.max(self.first_complete)).await?.map_or(self.now, |header| header.time)),
+            None => self.time_at(first).await,
         }
+    }
+
+    /// The log time of the first batch at or after an index, or else that of the partition.
+    async fn time_at(&mut self, index: u64) -> Result<u64, LogError> {
+        Ok(self.probe(index).await?.map_or(self.now, |header| header.time))
     }
 
     async fn time_of_first_event(&self) -> Result<Option<u64>, LogError> {

@@ -567,15 +567,44 @@ async fn knock(cluster: &SimServices, key: &'static str, command: String) -> boo
     cluster.on(1, send).await.expect("it runs")
 }
 
+fn small_files(config: &mut Config) {
+    config.limits.segment_bytes = 32 << 10;
+    config.limits.batch_bytes = 16 << 10;
+    config.limits.record_bytes = 8 << 10;
+    config.timing.checkpoint_interval = 5 * SECOND;
+}
+
+/// Fills the next files of the log with commits, and waits for the purges and compactions that this starts.
+async fn fill_files(cluster: &SimServices) {
+    let commit = async |log: Log| {
+        for turn in 0..100 {
+            log.commit_cursor("gate", 0, "reader", 0, 0, &format!("{turn:4000}")).await.expect("committed");
+        }
+    };
+    cluster.logs().on(1, commit).await.expect("it runs");
+    cluster.logs().sim().sleep(60 * SECOND).await;
+}
+
+#[test]
+fn purged_log_that_never_had_a_step_is_no_gap() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = sim.cluster_with(3, |node| node.service(Gate), small_files).await;
+        fill_files(&cluster).await;
+
+        let first_kept = async |log: Log| log.partition("gate", 0).expect("hosted here").applied_indexes().start;
+        assert!(cluster.logs().on(2, first_kept).await.expect("it runs") > 0, "the log is purged");
+
+        assert!(knock(&cluster, "first", String::new()).await);
+        let listing = recent(&cluster, Filter { services: names(&["gate"]), ..filter() }).await;
+        assert_eq!(rows(&listing), ["first succeeded"]);
+        assert_eq!((listing.complete_since, &listing.gaps[..]), (0, &[][..]));
+        assert_eq!(ask(&cluster, "nobody", &["gate"], &[]).await.gaps, []);
+    });
+}
+
 #[test]
 fn refusal_that_a_compaction_has_removed_is_a_gap() {
     ServiceSim::seed(1).run(async |sim| {
-        let small_files = |config: &mut Config| {
-            config.limits.segment_bytes = 32 << 10;
-            config.limits.batch_bytes = 16 << 10;
-            config.limits.record_bytes = 8 << 10;
-            config.timing.checkpoint_interval = 5 * SECOND;
-        };
         let cluster = sim.cluster_with(3, |node| node.service(Gate), small_files).await;
         let year = Retention { age: Some(Duration::from_hours(365 * 24)), bytes: None };
         let retain = async move |log: Log| log.set_retention("gate", year).await;
@@ -595,21 +624,18 @@ fn refusal_that_a_compaction_has_removed_is_a_gap() {
             assert!(knock(&cluster, key, String::new()).await);
         }
 
-        // Commits fill the next files, which starts the compaction.
-        let commit = async |log: Log| {
-            for turn in 0..100 {
-                log.commit_cursor("gate", 0, "reader", turn % 2, 0, &format!("{turn:4000}")).await.expect("committed");
-            }
-        };
-        cluster.logs().on(1, commit).await.expect("it runs");
-        sim.sleep(60 * SECOND).await;
+        fill_files(&cluster).await;
 
         let story = ask(&cluster, "early", &["gate"], &[]).await;
         assert!(story.requests.is_empty());
         assert!(
-            matches!(&story.gaps[..], [Gap::Deleted { partition, .. }] if partition == "gate/0"),
+            matches!(&story.gaps[..], [Gap::Compacted { partition, .. }] if partition == "gate/0"),
             "{:?}",
             story.gaps
         );
+
+        let listing = recent(&cluster, Filter { services: names(&["gate"]), limit: 1000, ..filter() }).await;
+        assert_eq!(rows(&listing).last().map(String::as_str), Some("first succeeded"));
+        assert_eq!((listing.complete_since, &listing.gaps), (0, &story.gaps));
     });
 }
