@@ -115,8 +115,10 @@ async fn list(call: Call, Query(query): Query<ListQuery>) -> Result<Json<ListJso
     listing.gaps.extend((!hidden.is_empty()).then_some(Gap::Hidden { services: hidden.len() }));
 
     let mut payloads = Payloads::new(call.services());
-    let requests =
-        listing.commands.iter().map(|listed| RequestJson::new(&mut payloads, &listed.step, &listed.progress));
+    let requests = listing
+        .commands
+        .iter()
+        .map(|listed| RequestJson::new(&mut payloads, &listed.step, listed.began, &listed.progress));
     Ok(Json(ListJson {
         requests: requests.collect(),
         searched_since: (listing.complete_since > 0).then(|| time::show(listing.complete_since)),
@@ -219,15 +221,15 @@ pub(super) fn content_of(decoder: &Decoder, command: &pb::CommandCause) -> Conte
 }
 
 impl RequestJson {
-    /// Describes the request that begins with a step.
-    pub(super) fn new(payloads: &mut Payloads<'_>, step: &Step, progress: &Progress) -> Self {
+    /// Describes the request that a step stands for. `began`: the log time of its first step.
+    pub(super) fn new(payloads: &mut Payloads<'_>, step: &Step, began: u64, progress: &Progress) -> Self {
         let mut request = RequestJson {
             outcome: progress.outcome().name().into(),
             reason: None,
-            seconds: progress.time().map(|time| seconds_between(step.time, time)),
+            seconds: progress.time().map(|time| seconds_between(began, time)),
             name: String::new(),
             id: None,
-            at: time::show(step.time),
+            at: time::show(began),
             service: step.service.to_string(),
             key: step.keys().next().map(|key| String::from_utf8_lossy(key).into_owned()),
             principal: None,

@@ -152,9 +152,8 @@ fn summary(payloads: &mut Payloads<'_>, request: &Request) -> RequestJson {
     let mut summary = RequestJson {
         outcome: request.outcome.name().into(),
         seconds: request.ended().map(|time| seconds_between(request.began(), time)),
-        at: time::show(request.began()),
         waits_for: waits_for(request),
-        ..RequestJson::new(payloads, &main.step, &main.progress)
+        ..RequestJson::new(payloads, &main.step, request.began(), &main.progress)
     };
 
     if summary.id.is_none() {

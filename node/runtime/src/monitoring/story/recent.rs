@@ -2,7 +2,7 @@
 //! limit of bytes. An answer is never before its command, so it has been seen when the command is reached.
 use super::{
     Gap, open_all,
-    request::{Outcome, Progress, is_same_request},
+    request::{Outcome, Progress, is_preparation, is_same_request},
     steps::{Answer, Step, Steps},
 };
 use crate::engine::calls::Services;
@@ -31,6 +31,8 @@ pub(crate) struct Filter {
 /// The command of a client.
 pub(crate) struct Listed {
     pub(crate) step: Step,
+    /// Log time of the step, or of the first command that has prepared it.
+    pub(crate) began: u64,
     pub(crate) progress: Progress,
 }
 
@@ -56,13 +58,13 @@ pub(crate) async fn list(services: &Services, filter: &Filter) -> Listing {
         gaps.extend(end.unwrap_or_else(|error| vec![Gap::unreadable(steps.name(), &error)]));
 
         commands.append(&mut collector.found);
-        commands.sort_by_key(|listed| Reverse(listed.step.time));
+        commands.sort_by_key(|listed| Reverse(listed.began));
         commands.truncate(filter.limit);
     }
 
     // What is older than a full list would not be in it anyway.
     let oldest = commands.last().filter(|_| commands.len() == filter.limit);
-    let wanted_since = oldest.map_or(filter.since, |listed| listed.step.time);
+    let wanted_since = oldest.map_or(filter.since, |listed| listed.began);
     gaps.retain(|gap| gap.end().is_none_or(|before| before > wanted_since));
 
     // The search goes on through a compacted log, which has all steps with events.
@@ -77,8 +79,15 @@ struct Collector<'a> {
     /// The last answers to commands that are not reached yet, by their ids.
     answers: HashMap<Bytes, Answer>,
     /// The command that was seen last of each request, by the hash of its idempotency key.
-    later: HashMap<u64, Step>,
+    later: HashMap<u64, LaterCommand>,
     found: Vec<Listed>,
+}
+
+/// A command that earlier ones may have prepared.
+struct LaterCommand {
+    step: Step,
+    /// Index into [`Collector::found`]. `None`: it is not listed.
+    row: Option<usize>,
 }
 
 impl Collector<'_> {
@@ -87,6 +96,7 @@ impl Collector<'_> {
         let mut end = steps.indexes.end;
         let mut entries = FIRST_WINDOW;
         let mut reached = steps.now;
+        let mut is_satisfied = false;
         while end > steps.indexes.start {
             let start = end.saturating_sub(entries).max(steps.indexes.start);
             let max_bytes = if entries == FIRST_WINDOW { usize::MAX } else { bytes_left };
@@ -98,9 +108,11 @@ impl Collector<'_> {
 
             window.steps.into_iter().rev().for_each(|step| self.take(steps, step));
             reached = window.began.unwrap_or(reached);
-            if self.found.len() == self.filter.limit || reached < self.filter.since {
+            if is_satisfied {
                 break;
             }
+            // One more window follows, for the commands that have prepared the oldest ones.
+            is_satisfied = self.found.len() == self.filter.limit || reached < self.filter.since;
 
             bytes_left = bytes_left.saturating_sub(window.bytes);
             end = start;
@@ -122,15 +134,23 @@ impl Collector<'_> {
         let outcome = progress.outcome();
 
         // A command that has only prepared the next one of its request would look like a request that has succeeded.
-        let next = self.later.insert(command.request, step.clone());
-        let is_continued = next.is_some_and(|next| is_same_request(&step, &next));
-        if is_continued && outcome == Outcome::Succeeded && step.changes_nothing() {
+        let next = self.later.get(&command.request).filter(|next| is_same_request(&step, &next.step));
+        if let Some(next) = next.filter(|_| is_preparation(&step)) {
+            if let Some(row) = next.row {
+                self.found[row].began = step.time;
+            }
             return;
         }
 
-        let is_wanted = self.filter.outcomes.is_empty() || self.filter.outcomes.contains(&outcome);
-        if is_wanted && step.time >= self.filter.since && self.found.len() < self.filter.limit {
-            self.found.push(Listed { step, progress });
+        let is_listed = self.is_wanted(&step, outcome) && self.found.len() < self.filter.limit;
+        let row = is_listed.then_some(self.found.len());
+        self.later.insert(command.request, LaterCommand { step: step.clone(), row });
+        if is_listed {
+            self.found.push(Listed { began: step.time, step, progress });
         }
+    }
+
+    fn is_wanted(&self, step: &Step, outcome: Outcome) -> bool {
+        step.time >= self.filter.since && (self.filter.outcomes.is_empty() || self.filter.outcomes.contains(&outcome))
     }
 }

@@ -5,7 +5,7 @@ use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use std::collections::HashMap;
 
 /// Commands with the same idempotency key are one request if they begin within this many microseconds.
-const MAX_REQUEST: u64 = 60_000_000;
+pub(super) const MAX_REQUEST: u64 = 60_000_000;
 
 /// How a request has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,6 +189,12 @@ pub(super) fn is_same_request(first: &Step, second: &Step) -> bool {
     };
     second.time.saturating_sub(first.time) <= MAX_REQUEST
         && first.client_command().zip(second.client_command()).is_some_and(|(one, other)| is_same(one, other))
+}
+
+/// Whether a command has succeeded at once and changed nothing. If its request goes on, it has only prepared the next command.
+pub(super) fn is_preparation(step: &Step) -> bool {
+    let answer = step.client_command().and_then(|command| step.answer_to(command));
+    step.changes_nothing() && answer.is_some_and(|answer| Outcome::of(&answer) == Outcome::Succeeded)
 }
 
 /// Groups trees of steps, which are in the order of their times. `is_complete`: the story has no gaps.

@@ -4,7 +4,7 @@
 //! to an event itself (`Decide::follows_from`), and one for the steps behind a gap.
 use super::{
     Gap, open_all,
-    request::{Progress, Request, StoryStep, UnseenCause, into_requests},
+    request::{MAX_REQUEST, Progress, Request, StoryStep, UnseenCause, into_requests, is_preparation, is_same_request},
     steps::{Link, Pending, Step, Steps},
 };
 use crate::{
@@ -146,6 +146,7 @@ pub(crate) async fn find(services: &Services, question: &Question) -> Story {
     }
     search.follow_forward(matches).await;
 
+    search.add_preparations().await;
     search.find_answers().await;
     search.add_steps_behind_gaps().await;
     search.add_answerers().await;
@@ -337,6 +338,20 @@ impl Search<'_> {
                     open.push(child);
                 }
             }
+        }
+    }
+
+    /// Adds the commands that have prepared the latest one, so that its request has the same start with any key that finds it.
+    async fn add_preparations(&mut self) {
+        let Some(id) = self.commands().into_iter().max_by_key(|id| self.found[id].step.time) else { return };
+        let step = self.found[&id].step.clone();
+        let since = step.time.saturating_sub(MAX_REQUEST).max(self.question.since);
+
+        let is_of_request = |earlier: &Step| is_same_request(earlier, &step);
+        let result = self.partitions[id.partition].commands_before(&step, since, &is_of_request).await;
+        let earlier = self.or_gap(id.partition, result).unwrap_or_default();
+        for preparation in earlier.into_iter().rev().take_while(is_preparation).take(MAX_MATCHES) {
+            self.add(id.partition, preparation);
         }
     }
 

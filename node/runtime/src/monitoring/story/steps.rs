@@ -391,6 +391,25 @@ impl<'a> Steps<'a> {
         self.scan(from, FIRST_PAGE, &mut visit).await
     }
 
+    /// The commands of clients that `is_wanted`, from a log time on and before a step. Oldest first.
+    pub(super) async fn commands_before(
+        &mut self,
+        step: &Step,
+        since: u64,
+        is_wanted: &(dyn Fn(&Step) -> bool + Sync),
+    ) -> Result<Vec<Step>, LogError> {
+        let from = self.first_at(since).await?;
+        let mut found = Vec::new();
+        let mut visit = |batch: StepBatch| {
+            let earlier =
+                batch.steps.into_iter().filter(|other| (other.index, other.number) < (step.index, step.number));
+            found.extend(earlier.filter(|other| other.client_command().is_some() && is_wanted(other)));
+            batch.header.index < step.index
+        };
+        self.scan(from, FIRST_PAGE, &mut visit).await?;
+        Ok(found)
+    }
+
     /// The step that has emitted the event with this offset and log time. `None`: it is no longer kept.
     pub(super) async fn emitter_of(&mut self, offset: Offset, time: u64) -> Result<Option<Step>, LogError> {
         let from = self.first_at(time).await?;

@@ -23,6 +23,7 @@ use std::{
     },
     time::Duration,
 };
+use uuid::Uuid;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -515,6 +516,33 @@ fn list_filters_requests_and_says_how_far_it_has_looked() {
         let short = recent(&cluster, Filter { services: names(&["trips"]), max_bytes: 1, ..filter() }).await;
         assert!(matches!(short.gaps[..], [Gap::Unsearched { before, .. }] if before == short.complete_since));
         assert!(short.commands.len() < 4 && short.complete_since > all.commands[3].step.time);
+    });
+}
+
+/// The id of a command as `why` accepts it.
+fn id_text(id: &[u8]) -> String {
+    Uuid::from_slice(id).expect("16 bytes").to_string()
+}
+
+#[test]
+fn prepared_request_has_one_start_in_the_list_and_in_each_story() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = start_travel(sim).await;
+        send(&cluster, "free", TripCommand::Look).await;
+        sim.sleep(SECOND).await;
+        book(&cluster, "free").await;
+        cluster.rest().await;
+
+        let listing = recent(&cluster, Filter { limit: 1, ..filter() }).await;
+        let listed = &listing.commands[0];
+        assert!(listed.began < listed.step.time);
+
+        let id = id_text(&listed.step.client_command().expect("it is kept").id);
+        for key in ["free", "request-free", id.as_str()] {
+            let story = ask(&cluster, key, &TRAVEL, &[]).await;
+            let times = Vec::from_iter(story.requests.iter().map(|request| (request.began(), request.ended())));
+            assert_eq!(times, [(listed.began, listed.progress.time())], "{key}");
+        }
     });
 }
 
