@@ -114,7 +114,7 @@ fn text(story: &Value, shows_routine: bool) -> String {
         lines.push(String::new());
         if let Some(request) = &steps[0].request {
             let trace = steps[0].trace_id.as_ref().map(|id| format!(", trace {id}")).unwrap_or_default();
-            lines.push(format!("{}  {} {}{trace}", request.at, request.name, request.verdict()));
+            lines.push(format!("{}  {}{trace}", request.at, headline(request)));
         }
 
         let (folded, shown): (Vec<&Step>, Vec<&Step>) = steps.iter().partition(|step| step.routine && !shows_routine);
@@ -128,14 +128,20 @@ fn text(story: &Value, shows_routine: bool) -> String {
     Vec::from_iter(lines.iter().map(|line| field(line))).join("\n")
 }
 
+/// The request and its outcome, as a sentence.
+fn headline(request: &Summary) -> String {
+    match request.outcome.as_str() {
+        "unknown" => format!("{} has an unknown outcome", request.name),
+        _ => format!("{} {}", request.name, request.verdict()),
+    }
+}
+
 /// The lines that answer the question.
 fn summary(request: &Summary) -> Vec<String> {
     let reason = request.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
     let sender = request.principal.as_ref().map(|name| format!(", sent by {name}")).unwrap_or_default();
-    let mut lines = vec![
-        format!("{} {}{reason}", request.name, request.verdict()),
-        format!("  key        {}{sender}", request.aggregate()),
-    ];
+    let mut lines =
+        vec![format!("{}{reason}", headline(request)), format!("  key        {}{sender}", request.aggregate())];
 
     for (label, payload) in [("input", &request.input), ("result", &request.result)] {
         lines.extend((!payload.is_null()).then(|| format!("  {label:11}{}", shortened(payload))));
@@ -234,6 +240,13 @@ mod tests {
             "           and 2 routine steps in totals; --all lists them",
         ];
         assert_eq!(text(&story(), false), lines.join("\n"));
+    }
+
+    #[test]
+    fn unknown_outcome_is_a_sentence() {
+        let story =
+            json!({ "request": { "outcome": "unknown", "name": "Hold", "reason": "why" }, "gaps": [], "steps": [] });
+        assert_eq!(text(&story, false).lines().next(), Some("Hold has an unknown outcome: why"));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use crate::{
     api::http::{Call, Json, Problem, Query, Routes, get, idempotency, names, time},
     engine::calls::Services,
-    monitoring::story::{self, Filter, Gap, Outcome, Progress, Step},
+    monitoring::story::{self, Answer, Filter, Gap, Outcome, Progress, Step},
     security::access::Right,
     service::{CommandId, Content, Decoder, Refusal},
 };
@@ -72,7 +72,7 @@ pub(crate) struct RequestJson {
     pub reason: Option<String>,
     /// From its first step to its answer, or until now if it is waiting. 0: the first step has answered. Null: not known.
     pub seconds: Option<f64>,
-    /// The name of its command, or else what has begun it.
+    /// The name of its command, or else a description.
     pub name: String,
     /// The id of its command, which `why` accepts. Null: it is no command of a client.
     pub id: Option<String>,
@@ -238,6 +238,20 @@ impl RequestJson {
             omitted: Vec::new(),
             waits_for: Vec::new(),
         };
+        if let Progress::AnswerOnly(answer) = progress {
+            request.name = "Request (name not kept)".into();
+            request.id = CommandId::from_bytes(&answer.id).map(idempotency::text_of);
+            request
+                .omitted
+                .push("its command is no longer kept, so its name, input, start and duration are unknown".into());
+
+            // The command would tell whether the service is private. Without its code, assume that it is.
+            let host = payloads.services.registry.host(&step.service);
+            let is_private = host.is_none_or(|host| host.service.info().has_private_commands);
+            request.omitted.extend(is_private.then(|| "the service may keep its replies private".to_owned()));
+            request.set_answer(payloads, step, answer, is_private);
+            return request;
+        }
         let Some(command) = step.client_command() else { return request };
 
         let decoder = payloads.decoder(step);
@@ -252,20 +266,26 @@ impl RequestJson {
             request.omitted.push("the input was too large to be stored".into());
         }
 
-        let Progress::Answered(answer) = progress else { return request };
+        if let Progress::Answered(answer) = progress {
+            request.set_answer(payloads, step, answer, is_private);
+        }
+        request
+    }
+
+    /// Fills in the reason and the result.
+    fn set_answer(&mut self, payloads: &mut Payloads<'_>, step: &Step, answer: &Answer, is_private: bool) {
         match &answer.outcome {
             answer::Outcome::Refusal(refusal) => {
                 let refusal = Refusal(refusal.clone());
-                request.reason = Some(if is_private { refusal.name().to_owned() } else { refusal.to_string() });
+                self.reason = Some(if is_private { refusal.name().to_owned() } else { refusal.to_string() });
                 let fields = Some(refusal.fields()).filter(|fields| !is_private && !fields.is_empty());
-                request.result = fields.map_or(Value::Null, Value::Object);
+                self.result = fields.map_or(Value::Null, Value::Object);
             }
             _ if is_private => {}
-            answer::Outcome::Reply(reply) if payloads.admit(reply) => request.result = decoder.reply(reply),
-            answer::Outcome::Reply(_) => request.omitted.push("the reply is too large to be shown".into()),
-            answer::Outcome::LargeReply(_) => request.omitted.push("the reply was too large to be stored".into()),
+            answer::Outcome::Reply(reply) if payloads.admit(reply) => self.result = payloads.decoder(step).reply(reply),
+            answer::Outcome::Reply(_) => self.omitted.push("the reply is too large to be shown".into()),
+            answer::Outcome::LargeReply(_) => self.omitted.push("the reply was too large to be stored".into()),
         }
-        request
     }
 }
 

@@ -157,12 +157,27 @@ fn summary(payloads: &mut Payloads<'_>, request: &Request) -> RequestJson {
     };
 
     if summary.id.is_none() {
-        summary.name = cause_of(payloads, &request.steps[0].step);
+        summary.name = name_without_command(payloads, &request.steps[0]);
     }
     if request.outcome == Outcome::Unknown {
-        summary.reason = Some(unseen_text(main).unwrap_or_else(|| "some of its steps cannot be seen".into()));
+        let reason = main.unseen_cause.map(|unseen| format!("an earlier step {}", unseen_text(unseen)));
+        summary.reason = Some(reason.unwrap_or_else(|| "some of its steps cannot be seen".into()));
     }
     summary
+}
+
+/// Describes a request by its first step, as the subject of a sentence.
+fn name_without_command(payloads: &Payloads<'_>, first: &StoryStep) -> String {
+    let input = match &first.step.content.cause {
+        Some(Cause::Source(source)) if !source.is_state => {
+            format!("record {} of {}/{}", source.offset, source.topic, source.partition)
+        }
+        _ => cause_of(payloads, &first.step),
+    };
+    match first.unseen_cause {
+        Some(_) => format!("The request that led to {input}"),
+        None => format!("The processing of {input}"),
+    }
 }
 
 /// Describes what has not happened yet. Timers for later and readers that run matter only while the request waits.
@@ -198,14 +213,14 @@ fn timer_text(at: &ServicePartition<'_>, timer: &pb::Timer) -> String {
     }
 }
 
-fn unseen_text(found: &StoryStep) -> Option<String> {
-    let why = match found.unseen_cause? {
+/// Ends a sentence about a step.
+fn unseen_text(unseen: UnseenCause) -> &'static str {
+    match unseen {
         UnseenCause::Deleted => "is no longer kept",
         UnseenCause::Hidden => "is in a service that you may not read",
         UnseenCause::Unreadable => "cannot be read now",
         UnseenCause::NotShown => "is not shown",
-    };
-    Some(format!("the step that has caused it {why}"))
+    }
 }
 
 /// Describes the input of a step.
@@ -235,7 +250,9 @@ impl StepJson {
             key: step.keys().next().map(|key| String::from_utf8_lossy(key).into_owned()),
             cause: cause_of(payloads, &found.step),
             from_source: matches!(step.content.cause, Some(Cause::Source(_))),
-            unseen_cause: unseen_text(found),
+            unseen_cause: found
+                .unseen_cause
+                .map(|unseen| format!("the step that has caused it {}", unseen_text(unseen))),
             input: input.unwrap_or_default(),
             events: step.events.iter().take(MAX_LISTED).map(|record| EventJson::new(payloads, step, record)).collect(),
             results: results(step, is_continued),

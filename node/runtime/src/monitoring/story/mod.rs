@@ -27,7 +27,7 @@ pub(crate) use self::{
     recent::{Filter, list},
     request::{Outcome, Progress, Request, StoryStep, UnseenCause},
     search::{Question, find},
-    steps::{Pending, Step},
+    steps::{Answer, Pending, Step},
 };
 
 use self::steps::Steps;

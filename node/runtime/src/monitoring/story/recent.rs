@@ -8,7 +8,10 @@ use super::{
 use crate::engine::calls::Services;
 use bytes::Bytes;
 use corduroy_log::{Consistency, LogError};
-use std::{cmp::Reverse, collections::HashMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap},
+};
 
 /// Entries of the first window of a partition. It is read whatever its size, so that each partition shows something.
 const FIRST_WINDOW: u64 = 4;
@@ -28,7 +31,7 @@ pub(crate) struct Filter {
     pub(crate) consistency: Consistency,
 }
 
-/// The command of a client.
+/// The command of a client, or the step that has answered a deleted one.
 pub(crate) struct Listed {
     pub(crate) step: Step,
     /// Log time of the step, or of the first command that has prepared it.
@@ -53,7 +56,7 @@ pub(crate) async fn list(services: &Services, filter: &Filter) -> Listing {
 
     let mut commands = Vec::new();
     for mut steps in partitions {
-        let mut collector = Collector { filter, answers: HashMap::new(), later: HashMap::new(), found: Vec::new() };
+        let mut collector = Collector { filter, answers: BTreeMap::new(), later: HashMap::new(), found: Vec::new() };
         let end = collector.read(&mut steps, share).await;
         gaps.extend(end.unwrap_or_else(|error| vec![Gap::unreadable(steps.name(), &error)]));
 
@@ -77,10 +80,16 @@ pub(crate) async fn list(services: &Services, filter: &Filter) -> Listing {
 struct Collector<'a> {
     filter: &'a Filter,
     /// The last answers to commands that are not reached yet, by their ids.
-    answers: HashMap<Bytes, Answer>,
+    answers: BTreeMap<Bytes, OpenAnswer>,
     /// The command that was seen last of each request, by the hash of its idempotency key.
     later: HashMap<u64, LaterCommand>,
     found: Vec<Listed>,
+}
+
+/// An answer whose command is not reached yet.
+struct OpenAnswer {
+    step: Step,
+    answer: Answer,
 }
 
 /// A command that earlier ones may have prepared.
@@ -97,17 +106,18 @@ impl Collector<'_> {
         let mut entries = FIRST_WINDOW;
         let mut reached = steps.now;
         let mut is_satisfied = false;
+        let mut unsearched = None;
         while end > steps.indexes.start {
             let start = end.saturating_sub(entries).max(steps.indexes.start);
             let max_bytes = if entries == FIRST_WINDOW { usize::MAX } else { bytes_left };
             let Some(window) = steps.window(start..end, max_bytes).await? else {
-                let mut gaps = steps.losses().await?;
-                gaps.push(Gap::Unsearched { partition: steps.name(), before: reached });
-                return Ok(gaps);
+                unsearched = Some(Gap::Unsearched { partition: steps.name(), before: reached });
+                break;
             };
 
             window.steps.into_iter().rev().for_each(|step| self.take(steps, step));
             reached = window.began.unwrap_or(reached);
+            end = start;
             if is_satisfied {
                 break;
             }
@@ -115,21 +125,36 @@ impl Collector<'_> {
             is_satisfied = self.found.len() == self.filter.limit || reached < self.filter.since;
 
             bytes_left = bytes_left.saturating_sub(window.bytes);
-            end = start;
             entries = (entries * 2).min(MAX_WINDOW);
         }
 
-        steps.losses().await
+        let mut gaps = steps.losses().await?;
+        let is_deleted = |gap: &Gap| matches!(gap, Gap::Deleted { before, .. } if reached < *before);
+        let has_read_all = end == steps.indexes.start || gaps.iter().any(is_deleted);
+        if !has_read_all {
+            gaps.extend(unsearched);
+        } else if steps.has_deleted() {
+            self.take_open_answers();
+        }
+        Ok(gaps)
+    }
+
+    /// Lists the answers whose commands are deleted.
+    fn take_open_answers(&mut self) {
+        for OpenAnswer { step, answer } in std::mem::take(&mut self.answers).into_values() {
+            if self.is_wanted(&step, Outcome::of(&answer)) {
+                self.found.push(Listed { began: step.time, step, progress: Progress::AnswerOnly(answer) });
+            }
+        }
     }
 
     fn take(&mut self, partition: &Steps<'_>, step: Step) {
-        for answer in &step.content.answers {
-            let Some(outcome) = answer.outcome.clone() else { continue };
-            self.answers.entry(answer.id.clone()).or_insert(Answer { time: step.time, outcome });
+        for answer in step.late_answers() {
+            self.answers.entry(answer.id.clone()).or_insert_with(|| OpenAnswer { step: step.clone(), answer });
         }
 
         let Some(command) = step.client_command() else { return };
-        let answer = self.answers.remove(&command.id);
+        let answer = self.answers.remove(&command.id).map(|open| open.answer).or_else(|| step.answer_to(command));
         let progress = answer.map_or_else(|| Progress::without_answer(partition, &step), Progress::Answered);
         let outcome = progress.outcome();
 

@@ -45,6 +45,8 @@ impl Outcome {
 #[derive(Clone, Debug)]
 pub(crate) enum Progress {
     Answered(Answer),
+    /// The step has answered a command whose own step is deleted.
+    AnswerOnly(Answer),
     /// Its partition has no answer up to this log time.
     Waiting {
         now: u64,
@@ -61,17 +63,17 @@ impl Progress {
 
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
-            Progress::Answered(answer) => Outcome::of(answer),
+            Progress::Answered(answer) | Progress::AnswerOnly(answer) => Outcome::of(answer),
             Progress::Waiting { .. } => Outcome::Waiting,
             Progress::Unknown => Outcome::Unknown,
         }
     }
 
-    /// The log time of the answer, or up to which the command has waited.
+    /// The log time of the answer, or up to which the command has waited. `None`: its duration is not known.
     pub(crate) fn time(&self) -> Option<u64> {
         match self {
             Progress::Answered(Answer { time, .. }) | Progress::Waiting { now: time } => Some(*time),
-            Progress::Unknown => None,
+            Progress::AnswerOnly(_) | Progress::Unknown => None,
         }
     }
 }
@@ -104,7 +106,8 @@ pub(crate) struct StoryStep {
 pub(crate) struct Request {
     /// Each after its cause. Never empty.
     pub(crate) steps: Vec<StoryStep>,
-    /// Index of the step that stands for the request: the command that decides its outcome, or else the first step.
+    /// Index of the step that stands for the request: the command that decides its outcome, or else the answer to a deleted
+    /// command, or else the first step.
     main: usize,
     pub(crate) outcome: Outcome,
 }
@@ -118,7 +121,8 @@ impl Request {
         let is_open = |at: &usize| !matches!(steps[*at].progress.outcome(), Outcome::Succeeded | Outcome::Refused);
         let commands =
             (0..steps.len()).filter(|at| steps[*at].depth == 0 && steps[*at].step.client_command().is_some());
-        match commands.max_by_key(|at| (is_open(at), *at)) {
+        let answer = steps.iter().rposition(|found| matches!(found.progress, Progress::AnswerOnly(_)));
+        match commands.max_by_key(|at| (is_open(at), *at)).or(answer) {
             Some(main) => Request { outcome: steps[main].progress.outcome(), main, steps },
             None => Request { outcome: outcome_without_command(&steps, is_complete), main: 0, steps },
         }
@@ -133,8 +137,12 @@ impl Request {
         self.steps[0].step.time
     }
 
-    /// Log time of its outcome, or up to which it has waited. `None`: it is not known.
+    /// Log time of its outcome, or up to which it has waited. `None`: its duration is not known.
     pub(crate) fn ended(&self) -> Option<u64> {
+        if matches!(self.main().progress, Progress::AnswerOnly(_)) {
+            return None;
+        }
+
         let last_step = self.steps.iter().map(|found| found.step.time).max();
         let has_ended = matches!(self.outcome, Outcome::Succeeded | Outcome::Failed);
         self.main().progress.time().or(last_step.filter(|_| has_ended))

@@ -1,11 +1,12 @@
 //! Finds the steps of a key, with their causes and consequences.
 //!
 //! Only the initial search scans the whole log. Two later scans start at the time of the story: one for steps that a service has linked
-//! to an event itself (`Decide::follows_from`), and one for the steps behind a gap.
+//! to an event itself (`Decide::follows_from`), and one for the steps behind a gap. An answer that is cut off from its command costs one
+//! more scan of its partition.
 use super::{
     Gap, open_all,
     request::{MAX_REQUEST, Progress, Request, StoryStep, UnseenCause, into_requests, is_preparation, is_same_request},
-    steps::{Link, Pending, Step, Steps},
+    steps::{Answer, Link, Pending, Step, Steps},
 };
 use crate::{
     engine::calls::{Services, hash_of_key, id_of_key},
@@ -70,7 +71,7 @@ struct Found {
     /// The step that has caused this one. If there is an `unseen_cause`, it is the last step of the request before that.
     cause: Option<StepId>,
     unseen_cause: Option<UnseenCause>,
-    /// Of a client's command.
+    /// Of a client's command, or of a deleted one that the step has answered.
     progress: Progress,
     /// The step that has answered that command.
     answerer: Option<Step>,
@@ -105,6 +106,18 @@ enum Lookup {
 struct LaterStep {
     command: StepId,
     step: Step,
+}
+
+/// An answer that a step of the story has given to the command of an earlier step.
+struct LateAnswer {
+    step: StepId,
+    answer: Answer,
+}
+
+impl LateAnswer {
+    fn is_to(&self, step: &Step) -> bool {
+        step.client_command().is_some_and(|command| command.id == self.answer.id)
+    }
 }
 
 struct Search<'a> {
@@ -146,6 +159,7 @@ pub(crate) async fn find(services: &Services, question: &Question) -> Story {
     }
     search.follow_forward(matches).await;
 
+    search.find_commands().await;
     search.add_preparations().await;
     search.find_answers().await;
     search.add_steps_behind_gaps().await;
@@ -206,6 +220,7 @@ impl Search<'_> {
         let mut latest = BTreeMap::new();
         let mut count = 0;
         let mut shortened = Vec::new();
+        let mut answerer = None;
         for partition in 0..self.partitions.len() {
             let steps = &mut self.partitions[partition];
             if question.service.as_ref().is_some_and(|service| service != steps.service) {
@@ -224,6 +239,8 @@ impl Search<'_> {
                     if latest.len() > MAX_MATCHES {
                         latest.pop_first();
                     }
+                } else if matcher.is_answered_by(&step) {
+                    answerer = Some((StepId::of(partition, &step), step));
                 }
             };
 
@@ -240,6 +257,10 @@ impl Search<'_> {
         }
 
         if count == 0 {
+            // The answer to a command outlives the step of the command.
+            if let Some((id, step)) = answerer {
+                return vec![self.add(id.partition, step)];
+            }
             self.deleted.extend(shortened);
         }
         let earlier = count - latest.len() as u64;
@@ -339,6 +360,45 @@ impl Search<'_> {
                 }
             }
         }
+    }
+
+    /// Finds the commands of answers from which no chain of steps leads back to a client. If a command is deleted, its answer stands for it.
+    async fn find_commands(&mut self) {
+        for partition in 0..self.partitions.len() {
+            let answers = self.answers_without_commands(partition);
+            let Some(last) = answers.last().map(|late| self.found[&late.step].step.clone()) else { continue };
+
+            let is_answered = |step: &Step| answers.iter().any(|late| late.is_to(step));
+            let result = self.partitions[partition].commands_before(&last, 0, &is_answered).await;
+            let Some(commands) = self.or_gap(partition, result) else { continue };
+
+            for late in answers {
+                if let Some(command) = commands.iter().rfind(|command| late.is_to(command)) {
+                    let id = self.add(partition, command.clone());
+                    self.follow_forward(vec![id]).await;
+                } else if self.partitions[partition].has_deleted() {
+                    self.deleted.insert(partition);
+                    self.get_mut(late.step).progress = Progress::AnswerOnly(late.answer);
+                }
+            }
+        }
+    }
+
+    /// The answers of a partition whose commands are not in the story, and may be behind deleted steps. Oldest first.
+    fn answers_without_commands(&self, partition: usize) -> Vec<LateAnswer> {
+        let commands = self.commands();
+        let mut answers = Vec::new();
+        for (id, found) in self.found.iter().filter(|(id, _)| id.partition == partition) {
+            let root = &self.found[&self.root_of(*id)];
+            let is_behind_gap =
+                root.unseen_cause == Some(UnseenCause::Deleted) || self.partitions[partition].has_deleted();
+            if is_behind_gap && root.step.client_command().is_none() {
+                answers.extend(found.step.late_answers().map(|answer| LateAnswer { step: *id, answer }));
+            }
+        }
+
+        answers.retain(|late| !commands.iter().any(|command| late.is_to(&self.found[command].step)));
+        answers
     }
 
     /// Adds the commands that have prepared the latest one, so that its request has the same start with any key that finds it.
@@ -587,6 +647,10 @@ impl<'a> Matcher<'a> {
 
     fn has_key(&self, step: &Step) -> bool {
         step.keys().any(|key| key == self.key.as_bytes())
+    }
+
+    fn is_answered_by(&self, step: &Step) -> bool {
+        self.id.is_some_and(|id| step.content.answers.iter().any(|answer| *id.as_bytes() == answer.id[..]))
     }
 
     fn matches(&mut self, step: &Step) -> bool {

@@ -2,6 +2,7 @@
 //! a step. There is no index: log time and the ids of timers and dead letters only rise, so a binary search finds the batch.
 use super::Gap;
 use crate::{engine::calls::Services, service::decode_error, telemetry::trace::TraceContext};
+use bytes::Bytes;
 use corduroy_log::{Consistency, LogError, Offset, PartitionId, Record, Term, batch::Batch};
 use corduroy_proto::runtime::{self as pb, query_call::What, step::Cause};
 use prost::Message as _;
@@ -40,6 +41,8 @@ pub(super) enum Link {
 /// The answer to a command.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
+    /// The id of the command.
+    pub(crate) id: Bytes,
     /// Log time of the step that has given it.
     pub(crate) time: u64,
     pub(crate) outcome: pb::answer::Outcome,
@@ -87,8 +90,20 @@ impl Step {
 
     /// The answer that this step gives to a command.
     pub(super) fn answer_to(&self, command: &pb::CommandCause) -> Option<Answer> {
-        let answer = self.content.answers.iter().find(|answer| answer.id == command.id)?;
-        Some(Answer { time: self.time, outcome: answer.outcome.clone()? })
+        self.answers().find(|answer| answer.id == command.id)
+    }
+
+    /// The answers that this step gives, to its own command and to those of earlier steps.
+    pub(super) fn answers(&self) -> impl Iterator<Item = Answer> {
+        let stored = self.content.answers.iter();
+        stored.filter_map(|answer| {
+            Some(Answer { id: answer.id.clone(), time: self.time, outcome: answer.outcome.clone()? })
+        })
+    }
+
+    /// The answers that this step gives to the commands of earlier steps.
+    pub(super) fn late_answers(&self) -> impl Iterator<Item = Answer> {
+        self.answers().filter(|answer| self.command().is_none_or(|own| own.id != answer.id))
     }
 
     /// Whether this step has results other than events and answers.

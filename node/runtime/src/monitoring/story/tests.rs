@@ -1,6 +1,6 @@
 //! Stories in a simulated cluster, among the steps of other requests.
 use super::{
-    Filter, Gap, Outcome, Pending, Question, Step, UnseenCause, find, list,
+    Filter, Gap, Outcome, Pending, Progress, Question, Step, UnseenCause, find, list,
     recent::{Listed, Listing},
     search::Story,
 };
@@ -396,6 +396,39 @@ fn request_whose_command_is_deleted_has_an_unknown_outcome() {
         let story = ask(&cluster, "request-free", &TRAVEL, &[]).await;
         assert!(story.requests.is_empty() && is_deleted(&story.gaps), "{:?}", story.gaps);
         assert!(is_deleted(&recent(&cluster, filter()).await.gaps));
+    });
+}
+
+#[test]
+fn answer_that_outlives_its_command_still_tells_the_outcome() {
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = start_travel(sim).await;
+        let retention = Retention { age: Some(150 * SECOND), bytes: None };
+        let retain = async move |log: Log| log.set_retention("trips", retention).await;
+        cluster.logs().on(1, retain).await.expect("it runs").expect("the map has a majority");
+
+        pause_seats(&cluster).await;
+        book(&cluster, "full").await;
+        sim.sleep(200 * SECOND).await;
+        let resume = async |log: Log| log.set_paused("seats", false).await;
+        cluster.logs().on(1, resume).await.expect("it runs").expect("the map has a majority");
+        sim.sleep(120 * SECOND).await;
+
+        let listing = recent(&cluster, filter()).await;
+        let [Listed { progress: Progress::AnswerOnly(answer), .. }] = &listing.commands[..] else {
+            panic!(
+                "expected only an answer: {:?}",
+                Vec::from_iter(listing.commands.iter().map(|listed| &listed.progress))
+            );
+        };
+        assert_eq!(Outcome::of(answer), Outcome::Refused);
+
+        for key in ["full".to_owned(), id_text(&answer.id)] {
+            let story = ask(&cluster, &key, &TRAVEL, &[]).await;
+            let kept = [(0, "seats", Some(UnseenCause::Deleted)), (1, "trips", None), (2, "totals", None)];
+            assert_eq!(main_steps(&story), kept, "{key}");
+            assert_eq!((story.requests[0].outcome, story.requests[0].ended()), (Outcome::Refused, None), "{key}");
+        }
     });
 }
 
