@@ -22,8 +22,8 @@ Examples:
   corduroy requests --service seats --outcome waiting
 
 JSON: {\"requests\":[{\"outcome\",\"reason\",\"seconds\",\"name\",\"id\",\"at\",\"service\",\"key\",\"principal\",\"input\",\"result\",\
-\"omitted\",\"waitsFor\"}],\"searchedSince\",\"gaps\"}. searchedSince is null if the logs were searched to their beginning. gaps says why \
-requests may be missing.")]
+\"omitted\",\"waitsFor\"}],\"searchedSince\",\"searchedPartitions\",\"unreadablePartitions\",\"gaps\"}. searchedSince is null if the \
+partitions that can be read were searched to their beginning. gaps says why requests may be missing.")]
 pub(super) struct Args {
     /// Only requests to this service.
     #[arg(long, value_name = "NAME")]
@@ -42,10 +42,12 @@ pub(super) struct Args {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 struct List {
     requests: Vec<Summary>,
     searched_since: Option<String>,
+    searched_partitions: usize,
+    unreadable_partitions: usize,
     gaps: Vec<String>,
 }
 
@@ -100,18 +102,25 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
 }
 
 fn text(list: &Value) -> String {
-    let List { requests, searched_since, gaps } = List::deserialize(list).unwrap_or_default();
+    let List { requests, searched_since, searched_partitions, unreadable_partitions, gaps } =
+        List::deserialize(list).unwrap_or_default();
     let row = |request: &Summary| {
         let id = request.id.clone().unwrap_or_default();
         let reason = request.reason.as_deref().and_then(|reason| reason.split(':').next()).unwrap_or("-");
         vec![request.at.clone(), request.verdict(), reason.to_owned(), request.name.clone(), request.aggregate(), id]
     };
 
+    let is_unreadable = searched_partitions == 0 && unreadable_partitions > 0;
     let mut lines = vec![match requests.is_empty() {
+        true if is_unreadable => "nothing was searched, because no partition can be read".to_owned(),
         true => "no such request was found".to_owned(),
         false => output::table(&["time", "outcome", "reason", "command", "key", "id"], requests.iter().map(row)),
     }];
-    lines.push(format!("searched back to {}", searched_since.as_deref().unwrap_or("the beginning of the logs")));
+    if !is_unreadable {
+        let since = searched_since.as_deref().unwrap_or("the beginning of the logs");
+        let limit = if unreadable_partitions > 0 { ", but only in the partitions that can be read" } else { "" };
+        lines.push(format!("searched back to {since}{limit}"));
+    }
     lines.extend(gaps.iter().map(|gap| format!("incomplete: {}", field(gap))));
     lines.join("\n")
 }
@@ -125,5 +134,12 @@ mod tests {
     fn empty_list_shows_its_range_and_its_gaps() {
         let list = json!({ "requests": [], "searchedSince": "2026-01-02T03:04:05Z", "gaps": ["why"] });
         assert_eq!(text(&list), "no such request was found\nsearched back to 2026-01-02T03:04:05Z\nincomplete: why");
+    }
+
+    #[test]
+    fn list_claims_no_search_of_partitions_that_cannot_be_read() {
+        let list = |searched: usize| text(&json!({ "searchedPartitions": searched, "unreadablePartitions": 2 }));
+        assert_eq!(list(0), "nothing was searched, because no partition can be read");
+        assert!(list(1).ends_with("the beginning of the logs, but only in the partitions that can be read"));
     }
 }

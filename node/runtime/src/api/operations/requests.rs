@@ -59,6 +59,10 @@ pub(crate) struct ListJson {
     pub requests: Vec<RequestJson>,
     /// The search has looked back to this time in all partitions that it could read. Null: to their beginning.
     pub searched_since: Option<String>,
+    /// Number of partitions that were searched.
+    pub searched_partitions: usize,
+    /// Number of partitions that could not be read.
+    pub unreadable_partitions: usize,
     /// Why requests may be missing, one sentence each.
     pub gaps: Vec<String>,
 }
@@ -122,6 +126,8 @@ async fn list(call: Call, Query(query): Query<ListQuery>) -> Result<Json<ListJso
     Ok(Json(ListJson {
         requests: requests.collect(),
         searched_since: (listing.complete_since > 0).then(|| time::show(listing.complete_since)),
+        searched_partitions: listing.searched,
+        unreadable_partitions: listing.gaps.iter().filter(|gap| matches!(gap, Gap::Unreadable { .. })).count(),
         gaps: listing.gaps.iter().map(gap_text).collect(),
     }))
 }

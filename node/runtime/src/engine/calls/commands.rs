@@ -140,7 +140,7 @@ impl fmt::Display for CommandError {
 impl std::error::Error for CommandError {}
 
 /// Adds the name of the partition to an error that does not contain it.
-fn with_partition(service: &str, partition: u32, why: String) -> String {
+pub(super) fn with_partition(service: &str, partition: u32, why: String) -> String {
     let name = format!("{service}/{partition}");
     if why.contains(&name) { why } else { format!("{name}: {why}") }
 }

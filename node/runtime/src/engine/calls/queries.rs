@@ -1,5 +1,5 @@
 //! Reads the state of a service from any node: sends a query to one replica of a partition after another, until one answers.
-use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services};
+use super::{ELECTION_TIMEOUT, QUORUM_TIMEOUT, Services, commands::with_partition};
 use crate::{
     engine::start::{PageRequest, ReadPage, StatePage},
     service::{Contract, IndexKey, Page, Service, decode_answer, key_of_entry, partition_of},
@@ -166,7 +166,7 @@ impl Services {
             let waited = began.elapsed();
             let needs_leader = is_linearizable && waited < ELECTION_TIMEOUT;
             let Some(node) = self.next_node(&mut search, (service, partition), waited, needs_leader)? else {
-                return Err(LogError::Unavailable(format!("{service}/{partition}: {why}")));
+                return Err(LogError::Unavailable(with_partition(service, partition, why)));
             };
 
             let timeout = if search.is_in_last_round() { QUORUM_TIMEOUT } else { TRY_TIMEOUT };

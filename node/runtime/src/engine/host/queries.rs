@@ -27,6 +27,8 @@ impl ServiceHost {
     pub(crate) async fn execute_query(&self, partition: u32, call: pb::QueryCall) -> pb::ServiceAnswer {
         match self.find_answer(partition, call).await {
             Ok(answer) => pb::ServiceAnswer { outcome: Some(Outcome::Query(answer)) },
+            // The caller makes this error of the reason again.
+            Err(LogError::Unavailable(why)) => unavailable(self.describe_stop(partition).unwrap_or(why)),
             Err(error) => unavailable(self.describe_stop(partition).unwrap_or_else(|| error.to_string())),
         }
     }

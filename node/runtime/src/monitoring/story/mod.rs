@@ -66,7 +66,12 @@ impl Gap {
     }
 
     fn unreadable(partition: String, error: &LogError) -> Self {
-        Gap::Unreadable { partition, why: error.to_string() }
+        // The gap itself says which partition is unavailable.
+        let why = match error {
+            LogError::Unavailable(why) => why.strip_prefix(&format!("{partition}: ")).unwrap_or(why).to_owned(),
+            other => other.to_string(),
+        };
+        Gap::Unreadable { partition, why }
     }
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct Listing {
     pub(crate) commands: Vec<Listed>,
     /// The log time back to which all readable partitions were searched. 0: to their beginning.
     pub(crate) complete_since: u64,
+    /// Number of partitions that were searched.
+    pub(crate) searched: usize,
     pub(crate) gaps: Vec<Gap>,
 }
 
@@ -55,9 +57,11 @@ pub(crate) async fn list(services: &Services, filter: &Filter) -> Listing {
     let share = filter.max_bytes / partitions.len().max(1);
 
     let mut commands = Vec::new();
+    let mut searched = 0;
     for mut steps in partitions {
         let mut collector = Collector { filter, answers: BTreeMap::new(), later: HashMap::new(), found: Vec::new() };
         let end = collector.read(&mut steps, share).await;
+        searched += usize::from(end.is_ok());
         gaps.extend(end.unwrap_or_else(|error| vec![Gap::unreadable(steps.name(), &error)]));
 
         commands.append(&mut collector.found);
@@ -73,7 +77,7 @@ pub(crate) async fn list(services: &Services, filter: &Filter) -> Listing {
     // The search goes on through a compacted log, which has all steps with events.
     let limits = gaps.iter().filter(|gap| !matches!(gap, Gap::Compacted { .. }));
     let complete_since = limits.filter_map(Gap::end).fold(wanted_since, u64::max);
-    Listing { commands, complete_since, gaps }
+    Listing { commands, complete_since, searched, gaps }
 }
 
 /// Collects the commands of one partition from its steps, newest first.

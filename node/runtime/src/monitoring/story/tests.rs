@@ -469,8 +469,14 @@ fn partitions_without_a_majority_are_gaps() {
         cluster.kill(3);
         sim.sleep(10 * SECOND).await;
 
-        for gaps in [ask(&cluster, "free", &TRAVEL, &[]).await.gaps, recent(&cluster, filter()).await.gaps] {
-            assert_eq!(gaps.iter().filter(|gap| matches!(gap, Gap::Unreadable { .. })).count(), 3, "{gaps:?}");
+        let listing = recent(&cluster, filter()).await;
+        assert_eq!(listing.searched, 0);
+
+        let is_plain = |gap: &&Gap| {
+            matches!(gap, Gap::Unreadable { partition, why } if !why.starts_with("unavailable") && !why.starts_with(partition.as_str()))
+        };
+        for gaps in [ask(&cluster, "free", &TRAVEL, &[]).await.gaps, listing.gaps] {
+            assert_eq!(gaps.iter().filter(is_plain).count(), 3, "{gaps:?}");
         }
     });
 }
