@@ -9,7 +9,10 @@ use super::{
 };
 use crate::{
     api::http::{Call, Json, Path, Problem, Query, Routes, ServicePartition, get, time},
-    monitoring::story::{self, Outcome, Pending, Question, Request, Step, StoryStep, UnseenCause},
+    monitoring::{
+        status::show_seconds,
+        story::{self, Outcome, Pending, Question, Request, Step, StoryStep, UnseenCause},
+    },
     security::access::Right,
     service::state::{stable_cause, stable_id},
 };
@@ -292,14 +295,14 @@ fn results(step: &Step, is_continued: bool) -> Vec<String> {
 
     for timer in timers.iter().take(MAX_LISTED) {
         let id = timers::id_of(at, stable_id(timer));
-        let due = time::show(timer.due);
+        let delay = show_seconds(seconds_between(step.time, timer.due));
         results.push(match &timer.effect {
             Some(effect) if timer.tries > 0 => {
-                format!("attempt {} of {} failed; retries at {due} ({id})", timer.tries, effect.name)
+                format!("attempt {} of {} failed; retries in {delay} ({id})", timer.tries, effect.name)
             }
             Some(effect) => format!("starts effect {} ({id})", effect.name),
-            None if timer.tries > 0 => format!("retries at {due} ({id})"),
-            None => format!("sets timer {} for {due} ({id})", timer.name),
+            None if timer.tries > 0 => format!("retries in {delay} ({id})"),
+            None => format!("sets timer {} to fire in {delay} ({id})", timer.name),
         });
     }
     if !matches!(cause, Some(Cause::Schedule(_))) {
