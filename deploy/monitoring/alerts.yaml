@@ -192,7 +192,15 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A service or a projection reads a topic that does not exist"
+          summary: "A service, a projection or a webhook reads a topic that does not exist"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyConsumerPaused
+        expr: max by (job) (corduroy_condition{condition="consumer-paused"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A webhook is paused, by an operator or by its receiver"
           description: "`status` names the cause, and what helps."
 
       - alert: CorduroyConsumerMissedRecords

@@ -50,7 +50,7 @@ pub use corduroy_log as log;
 #[cfg(feature = "testing")]
 pub use corduroy_runtime::testing;
 pub use corduroy_runtime::{
-    Builder, ConsumerOffset, Gauge, Node, NodeHandle, StartError,
+    Builder, ConsumerOffset, ConsumerPause, Gauge, Node, NodeHandle, StartError,
     access::{NotSignedIn, Principal, Right},
     axum,
     calls::{self, Services},

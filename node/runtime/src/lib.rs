@@ -78,7 +78,7 @@ pub use config::start_error::StartError;
 pub use engine::{
     calls,
     leader::loop_monitor::{LoopMonitor, LoopReporter, LoopStatus},
-    projection::{self, ConsumerOffset},
+    projection::{self, ConsumerOffset, ConsumerPause},
     replica::rehearsal::RehearsalResult,
 };
 pub use node::{Builder, Node, NodeHandle};

@@ -209,6 +209,8 @@ async fn webhooks_are_paused_changed_tested_and_deleted(callers: &HttpClient, re
     deliver(callers).await;
     let paused = callers.wait_for(0, &path, |shown| shown["state"] == "paused").await;
     assert_eq!((&paused["results"][0]["result"], &paused["maxAge"]), (&json!("410"), &json!("1h")), "{paused}");
+    let warning = format!("webhook {id} is paused: the receiver answered 410 Gone");
+    callers.wait_for(0, "/_corduroy/diagnostics", |found| found.to_string().contains(&warning)).await;
     deliver(callers).await;
     receiver.respond("/gone", 200);
     // Two secrets sign each message, so that a secret can be replaced: a receiver accepts either.

@@ -403,10 +403,21 @@ pub struct ConsumerOffset {
     pub kind: &'static str,
     /// Unique in the cluster, for its kind.
     pub name: String,
-    /// The topic that it reads. It is not listed while the topic does not exist.
+    /// The topic that it reads. While that does not exist, `status` warns, and the offset is not listed.
     pub topic: String,
     /// The partition of that topic.
     pub partition: u32,
     /// First offset that it has not processed.
     pub offset: u64,
+    /// `None`: it runs. Otherwise `status` warns.
+    pub pause: Option<ConsumerPause>,
+}
+
+/// Why a consumer processes nothing until it is resumed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConsumerPause {
+    /// A clause, such as `the receiver answered 410 Gone`.
+    pub reason: String,
+    /// How to resume it, as an imperative.
+    pub advice: String,
 }

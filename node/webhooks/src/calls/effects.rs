@@ -205,7 +205,7 @@ impl Functions {
             _ => no_call(Outcome::Skipped, String::new()),
         };
         if response.outcome == Outcome::Failed {
-            services.loops().record_failure("a call of a webhook".into());
+            services.loops().record_failure(format!("a call of webhook {}", job.key));
         }
 
         let tried = Tried {

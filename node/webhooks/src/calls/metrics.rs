@@ -2,14 +2,14 @@
 use super::{WebhookResponse, state};
 use crate::{
     metrics::{self as catalog, CALL_SECONDS, CALLS, WAITING_CALLS},
-    proto::{Call, Cursor, Outcome, Subscription},
+    proto::{Call, Cursor, Outcome, Status, Subscription},
     rules::Webhook,
 };
 use corduroy_log::{
     LogError,
     telemetry::{Metric, Recorder},
 };
-use corduroy_runtime::{ConsumerOffset, Gauge, calls::Services, service::Contract as _};
+use corduroy_runtime::{ConsumerOffset, ConsumerPause, Gauge, calls::Services, service::Contract as _};
 use metrics::{Counter, Histogram};
 use std::{collections::BTreeMap, time::Instant};
 
@@ -60,18 +60,27 @@ pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
 /// The first undelivered offset of each subscription, in each partition that it reads.
 pub(crate) async fn consumers(services: Services) -> Vec<ConsumerOffset> {
     let mut all = Vec::new();
-    for Backlog { subscription: Subscription { id, cursors, .. }, calls } in
-        backlogs(&services).await.unwrap_or_default()
-    {
+    for Backlog { subscription, calls } in backlogs(&services).await.unwrap_or_default() {
+        let pause = pause_of(&subscription);
+        let Subscription { id, cursors, .. } = subscription;
         all.extend(cursors.into_iter().map(|cursor| ConsumerOffset {
             kind: "webhook",
             name: id.clone(),
             offset: first_undelivered(&cursor, &calls),
             partition: cursor.partition,
             topic: cursor.topic,
+            pause: pause.clone(),
         }));
     }
     all
+}
+
+/// `None`: the subscription is active.
+fn pause_of(subscription: &Subscription) -> Option<ConsumerPause> {
+    let Subscription { id, reason, .. } = subscription;
+    let reason = if reason.is_empty() { "an operator has paused it" } else { reason.as_str() };
+    let advice = format!("run `corduroy webhook resume {id}`, or delete it");
+    (subscription.status() == Status::Paused).then(|| ConsumerPause { reason: reason.to_owned(), advice })
 }
 
 /// The lower of the cursor and the first pending call: a cursor moves past an event when its call is queued, before it is delivered.

@@ -152,7 +152,7 @@ fn failed_call_counts_as_a_failed_loop_for_two_minutes() {
 
         assert_eq!(failures_after(3 * SECOND).await, [""; 0]);
         receiver.well.store(false, Ordering::Relaxed);
-        assert_eq!(failures_after(3 * SECOND).await, ["a call of a webhook"]);
+        assert_eq!(failures_after(3 * SECOND).await, [format!("a call of webhook {ID}")]);
         receiver.well.store(true, Ordering::Relaxed);
         assert_eq!(failures_after(125 * SECOND).await, [""; 0]);
     });

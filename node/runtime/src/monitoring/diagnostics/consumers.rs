@@ -14,12 +14,12 @@ use corduroy_log::{
 };
 use corduroy_proto::{
     groups::{GroupSummary, SubscribedTopic},
-    v1::ConsumerPosition,
+    v1::{ConsumerPosition, PausedConsumer},
 };
 use futures::future::{BoxFuture, join, join_all};
 use std::{
     cmp::Reverse,
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     ops::Range,
     sync::{Arc, Mutex},
     time::Duration,
@@ -93,16 +93,17 @@ impl Consumers {
         lock(&self.of_program).push(list);
     }
 
-    async fn of_program(&self, services: &Services) -> impl Iterator<Item = ConsumerPosition> + use<> {
+    /// The offsets of the consumers that the program runs on this node.
+    pub(super) async fn of_program(&self, services: &Services) -> Vec<ConsumerOffset> {
         let lists: Vec<_> = lock(&self.of_program).iter().map(|list| list(services.clone())).collect();
-        join_all(lists).await.concat().into_iter().map(to_position)
+        join_all(lists).await.concat()
     }
 
     /// The positions of the consumers that this node reports.
-    pub(super) async fn positions(&self, log: &Log, services: &Services) -> Positions {
+    pub(super) async fn positions(&self, log: &Log, services: &Services, of_program: &[ConsumerOffset]) -> Positions {
         let led: Vec<Partition> = log.partitions().into_iter().filter(|here| here.leader_term().is_some()).collect();
         let mut running = of_services(log, &services.registry, &led);
-        running.extend(self.of_program(services).await);
+        running.extend(of_program.iter().cloned().map(to_position));
         let (mut all, subscribers) = join(with_bounds(log, running), self.subscribers(log, &services.registry)).await;
 
         let members: Vec<NodeId> = log.members().iter().map(|member| member.address.id).collect();
@@ -203,7 +204,18 @@ async fn count_records_since_subscriptions(log: &Log, all: &mut [Unread], deadli
     }
 }
 
-fn to_position(ConsumerOffset { kind, name, topic, partition, offset }: ConsumerOffset) -> ConsumerPosition {
+/// The consumers that are paused, each once.
+pub(super) fn paused(offsets: &[ConsumerOffset]) -> Vec<PausedConsumer> {
+    let pauses = offsets.iter().filter_map(|read| Some(((read.kind, &read.name), read.pause.as_ref()?)));
+    let paused = BTreeMap::from_iter(pauses).into_iter().map(|((kind, name), pause)| PausedConsumer {
+        consumer: format!("{kind} {name}"),
+        reason: pause.reason.clone(),
+        advice: pause.advice.clone(),
+    });
+    paused.collect()
+}
+
+fn to_position(ConsumerOffset { kind, name, topic, partition, offset, .. }: ConsumerOffset) -> ConsumerPosition {
     ConsumerPosition { kind: kind.into(), name, topic, source: partition, offset, ..Default::default() }
 }
 
@@ -230,7 +242,14 @@ async fn of_cursors(partition: &Partition, members: &[NodeId], subscribers: &[Su
     let info = partition.info();
     let kept = info.start..info.end;
     let position = |kind, name, offset| {
-        to_position(ConsumerOffset { kind, name, topic: info.topic.clone(), partition: info.partition, offset })
+        to_position(ConsumerOffset {
+            kind,
+            name,
+            topic: info.topic.clone(),
+            partition: info.partition,
+            offset,
+            pause: None,
+        })
     };
 
     let uncommitted = subscribers.iter().filter(|subscriber| !cursors.contains_key(&subscriber.group));

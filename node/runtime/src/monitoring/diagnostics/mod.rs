@@ -27,7 +27,10 @@ use self::{
     refusals::RecentRefusals,
 };
 use crate::{
-    engine::{calls::Services, host::Backlog, leader::executor::aggregate_limit, registry::Registry},
+    engine::{
+        calls::Services, host::Backlog, leader::executor::aggregate_limit, projection::ConsumerOffset,
+        registry::Registry,
+    },
     groups,
     telemetry::catalog::COMMAND_SECONDS,
 };
@@ -105,7 +108,13 @@ impl Observations {
         lock(&self.refusals).add_round(refusals.take(), uptime);
     }
 
-    fn node_state(&self, log: &Log, registry: &Registry, uptime: Duration) -> v1::NodeState {
+    fn node_state(
+        &self,
+        log: &Log,
+        registry: &Registry,
+        of_program: &[ConsumerOffset],
+        uptime: Duration,
+    ) -> v1::NodeState {
         let mut errors = lock(&self.errors);
         errors.retain(|_, at| uptime < *at + ERROR_MEMORY);
 
@@ -119,13 +128,14 @@ impl Observations {
             damage: damage.unrepaired.into_iter().next(),
             repaired_entries: damage.repaired,
             failed_loops: registry.failed_loops(),
+            paused_consumers: consumers::paused(of_program),
             recent_errors: errors.keys().map(|what| (*what).to_owned()).collect(),
             key_problem: lock(&self.key_problem).clone(),
             directory_problem,
             open_files,
             memory,
             refusals: lock(&self.refusals).lasting(),
-            missing_sources: missing_sources(log, registry),
+            missing_sources: missing_sources(log, registry, of_program),
             lacks_kafka_port: lacks_kafka_port(log),
             time_ahead: time_ahead(log),
             timing_mismatches: log.timing_mismatches(),
@@ -140,7 +150,8 @@ impl Observations {
         uptime: Duration,
         elections_since: u64,
     ) -> v1::NodeDiagnostics {
-        let positions = Box::pin(self.consumers.positions(log, services)).await;
+        let of_program = self.consumers.of_program(services).await;
+        let positions = Box::pin(self.consumers.positions(log, services, &of_program)).await;
         let v1::NodeHistory { elections, backups } = self.history.events(log, elections_since);
         let limits_of = |topic: &str| {
             log.topic(topic)
@@ -166,14 +177,14 @@ impl Observations {
             large_aggregates: large_aggregates(log, &services.registry),
             paused_services: log.paused_services(),
             backlogs: services.registry.backlogs().into_iter().map(service_backlog).collect(),
-            state: Some(self.node_state(log, &services.registry, uptime)),
+            state: Some(self.node_state(log, &services.registry, &of_program, uptime)),
             ..v1::NodeDiagnostics::default()
         }
     }
 }
 
-/// The topics that the services and projections of this node read, and that do not exist.
-fn missing_sources(log: &Log, registry: &Registry) -> Vec<v1::MissingSource> {
+/// The topics that the services, projections and other consumers of this node read, and that do not exist.
+fn missing_sources(log: &Log, registry: &Registry, of_program: &[ConsumerOffset]) -> Vec<v1::MissingSource> {
     let mut sources = Vec::new();
     // A service that has not started is reported as such.
     for service in registry.enabled_services().filter(|service| log.topic(service).is_some()) {
@@ -183,8 +194,13 @@ fn missing_sources(log: &Log, registry: &Registry) -> Vec<v1::MissingSource> {
     for (name, topic) in registry.loops.projections() {
         sources.push(v1::MissingSource { reader: format!("projection {name}"), topic: topic.into() });
     }
+    for ConsumerOffset { kind, name, topic, .. } in of_program {
+        sources.push(v1::MissingSource { reader: format!("{kind} {name}"), topic: topic.clone() });
+    }
 
     sources.retain(|source| log.topic(&source.topic).is_none());
+    // A consumer has an offset for each partition.
+    sources.dedup();
     sources
 }
 

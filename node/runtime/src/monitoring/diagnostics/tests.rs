@@ -169,6 +169,39 @@ impl Aggregate for Greeter {
 }
 
 #[test]
+fn paused_consumer_and_its_deleted_topic_are_warnings_at_once() {
+    async fn offsets() -> Vec<ConsumerOffset> {
+        let pause = crate::ConsumerPause { reason: "its receiver is gone".into(), advice: String::new() };
+        let offset = |partition| ConsumerOffset {
+            kind: "webhook",
+            name: "7".into(),
+            topic: "gone".into(),
+            partition,
+            offset: 0,
+            pause: Some(pause.clone()),
+        };
+        vec![offset(0), offset(1)]
+    }
+
+    ServiceSim::seed(1).run(async |sim| {
+        let cluster = sim.cluster(1, |node| node.service(Notes)).await;
+        let diagnose = async |services: Services| {
+            let observations = Observations::default();
+            observations.consumers.add(std::sync::Arc::new(|_| Box::pin(offsets())));
+            let log = services.log().expect("the node has started");
+            observations.diagnose(log, &services, Duration::from_mins(1), 0).await
+        };
+        let answer = cluster.on(1, diagnose).await.expect("the node runs");
+
+        let report = ClusterReport::of_node(v1::NodeStatusResponse::default(), Some(answer), 0);
+        let mut texts = Vec::from_iter(report.health().conditions.iter().map(|finding| finding.text.clone()));
+        texts.retain(|text| text.contains("webhook"));
+        let missing = r#"webhook 7 reads the topic "gone", which does not exist"#;
+        assert_eq!(texts, [missing, "webhook 7 is paused: its receiver is gone"]);
+    });
+}
+
+#[test]
 fn missing_source_is_a_warning_until_its_topic_is_created() {
     ServiceSim::seed(1).run(async |sim| {
         let cluster = sim.cluster(3, |node| node.service(Greeter)).await;

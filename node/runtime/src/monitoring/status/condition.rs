@@ -177,8 +177,10 @@ conditions! {
     RecentErrors "recent-errors" Warning Errors;
     /// A view fails, or is being rebuilt.
     ViewUnavailable "view-unavailable" Warning Nodes;
-    /// A service or a projection reads a topic that does not exist.
+    /// A service, a projection or a webhook reads a topic that does not exist.
     MissingSource "missing-source" Warning Services;
+    /// A webhook is paused, by an operator or by its receiver.
+    ConsumerPaused "consumer-paused" Warning Consumers;
     /// Records were deleted before a consumer read them.
     ConsumerMissedRecords "consumer-missed-records" Warning Consumers;
     /// A consumer is five minutes behind.

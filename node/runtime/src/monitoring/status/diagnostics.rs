@@ -84,6 +84,8 @@ pub struct NodeState {
     pub repaired_entries: u64,
     /// Names of the loops that have failed in the last two minutes.
     pub failed_loops: Vec<String>,
+    /// The paused ones of the consumers that its program runs, such as webhooks.
+    pub paused_consumers: Vec<PausedConsumer>,
     /// The kinds of errors of the last ten minutes, as texts.
     pub recent_errors: Vec<String>,
     /// What is wrong with its cluster key or its certificate.
@@ -125,6 +127,17 @@ pub struct ResourceUsage {
     pub used: u64,
     /// The amount that it may use.
     pub limit: u64,
+}
+
+/// A consumer that processes nothing until it is resumed.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct PausedConsumer {
+    /// Such as `webhook 7`.
+    pub consumer: String,
+    /// Why it is paused.
+    pub reason: String,
+    /// How to resume it.
+    pub advice: String,
 }
 
 /// A topic that is read, but does not exist.
@@ -631,6 +644,7 @@ impl From<&v1::NodeDiagnostics> for NodeState {
     fn from(answer: &v1::NodeDiagnostics) -> Self {
         let state = answer.state.clone().unwrap_or_default();
         let usage = |v1::ResourceUsage { used, limit }| ResourceUsage { used, limit };
+        let paused = |v1::PausedConsumer { consumer, reason, advice }| PausedConsumer { consumer, reason, advice };
         let source = |v1::MissingSource { reader, topic }| MissingSource { reader, topic };
         let time_ahead = |v1::TimeAhead { partition, ahead }| TimeAhead { partition, seconds: ahead / 1_000_000 };
 
@@ -643,6 +657,7 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             damage: state.damage,
             repaired_entries: state.repaired_entries,
             failed_loops: state.failed_loops,
+            paused_consumers: state.paused_consumers.into_iter().map(paused).collect(),
             recent_errors: state.recent_errors,
             key_problem: state.key_problem,
             directory_problem: state.directory_problem,

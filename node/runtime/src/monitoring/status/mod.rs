@@ -23,8 +23,8 @@ pub use self::{
     condition::{Condition, Page, Severity},
     diagnostics::{
         Backup, BrokenLink, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, LargeAggregate,
-        MissingSource, NearLimit, NodeState, OtherFiles, PartitionMismatch, ResourceUsage, ServiceBacklog,
-        StageLatency, StoppedService, TimeAhead, TimingMismatch, TopicUsage,
+        MissingSource, NearLimit, NodeState, OtherFiles, PartitionMismatch, PausedConsumer, ResourceUsage,
+        ServiceBacklog, StageLatency, StoppedService, TimeAhead, TimingMismatch, TopicUsage,
     },
     gaps::ClientPort,
     health::{Finding, Gap, Health, Subject, Verdict, show_findings, show_gaps},

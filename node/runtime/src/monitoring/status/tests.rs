@@ -134,6 +134,7 @@ impl Reports {
                 status.views.push(ViewStatus { state: "failing".into(), ..Default::default() })
             }
             Condition::MissingSource => state.missing_sources.push(v1::MissingSource::default()),
+            Condition::ConsumerPaused => state.paused_consumers.push(v1::PausedConsumer::default()),
             Condition::ConsumerMissedRecords => seen.consumers.push(cursor(Some(0), 4)),
             Condition::ConsumerBehind => seen.consumers.push(cursor(Some(HOUR), 0)),
             Condition::SlowDisk => seen.latencies = vec![stage("sync", 2, 180)],

@@ -1,8 +1,8 @@
 //! Finds the conditions that need attention in a cluster that works. Pure.
 use super::{
     BrokenLink, ClusterReport, Condition, Consumer, Diagnostics, DiskUsage, Election, Finding, HeldWork, Hold,
-    LargeAggregate, MissingSource, NearLimit, NodeState, PartitionMismatch, ResourceUsage, ServiceBacklog,
-    StageLatency, TimeAhead, TimingMismatch, TopicUsage, health::counted,
+    LargeAggregate, MissingSource, NearLimit, NodeState, PartitionMismatch, PausedConsumer, ResourceUsage,
+    ServiceBacklog, StageLatency, TimeAhead, TimingMismatch, TopicUsage, health::counted,
 };
 use corduroy_client::{NodeView, PartitionView};
 use corduroy_log::telemetry::ElectionReason;
@@ -73,6 +73,7 @@ impl ClusterReport {
         found.extend(seen.waiting_builds.iter().map(|(node, services)| report_unfinished_update(*node, services)));
         found.extend(seen.paused_services.iter().map(String::as_str).map(report_pause));
         found.extend(seen.backlogs.iter().flat_map(|backlog| report_backlog(backlog, seen.waits(&backlog.service))));
+        found.extend(seen.paused_consumers());
         found.extend(seen.late_consumers());
         found.extend(seen.large_aggregates.iter().map(report_large_aggregate));
         found.extend(seen.partition_mismatches.iter().map(report_partition_mismatch));
@@ -144,10 +145,22 @@ impl Diagnostics {
     fn missing_sources(&self) -> Vec<Finding> {
         let finding = |MissingSource { reader, topic }: &MissingSource| {
             let text = format!("{reader} reads the topic {topic:?}, which does not exist");
-            Finding::new(Condition::MissingSource, text, "create the topic or start its service, or correct the name")
+            Finding::new(
+                Condition::MissingSource,
+                text,
+                "create the topic or start its service, or correct or remove its reader",
+            )
         };
         let started = self.nodes.iter().filter(|state| state.uptime_seconds >= START_TIME);
         BTreeSet::from_iter(started.flat_map(|state| &state.missing_sources)).into_iter().map(finding).collect()
+    }
+
+    fn paused_consumers(&self) -> Vec<Finding> {
+        let finding = |PausedConsumer { consumer, reason, advice }: &PausedConsumer| {
+            Finding::new(Condition::ConsumerPaused, format!("{consumer} is paused: {reason}"), advice)
+        };
+        let paused = self.nodes.iter().flat_map(|state| &state.paused_consumers);
+        BTreeSet::from_iter(paused).into_iter().map(finding).collect()
     }
 
     fn time_ahead(&self) -> Option<Finding> {
