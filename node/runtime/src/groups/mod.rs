@@ -33,7 +33,10 @@ mod task;
 mod tests;
 
 pub use self::{coordinator::summary, lag::show_lag};
-pub(crate) use self::{lag::Lag, offsets::ResetTo};
+pub(crate) use self::{
+    lag::Lag,
+    offsets::{Reset, ResetTo},
+};
 
 use self::call_ids::{OpenCall, SentCalls};
 use corduroy_log::{

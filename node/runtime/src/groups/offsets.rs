@@ -38,6 +38,8 @@ pub(crate) struct Reset {
     /// `None`: there is no cursor yet.
     pub before: Option<Offset>,
     pub offset: Offset,
+    /// The offsets of the records that the partition has.
+    pub kept: Range<Offset>,
     fence: u64,
 }
 
@@ -114,17 +116,15 @@ impl Groups {
     /// Finds the current and the new offset of one cursor.
     async fn plan_move(&self, name: &str, topic: String, partition: u32, to: ResetTo) -> Result<Reset, LogError> {
         let cursor = self.log.cursor(&topic, partition, name, Linearizable).await?;
+        let kept = self.log.offsets(&topic, partition, Linearizable).await?;
         let offset = match to {
-            ResetTo::Offset(offset) => {
-                let Range { start, end } = self.log.offsets(&topic, partition, Linearizable).await?;
-                offset.max(start).min(end)
-            }
+            ResetTo::Offset(offset) => offset.max(kept.start).min(kept.end),
             ResetTo::Time(time) => self.log.offset_at(&topic, partition, time, Linearizable).await?.offset,
         };
 
         let before = cursor.as_ref().map(|cursor| cursor.offset);
         let fence = cursor.map_or(0, |cursor| cursor.fence);
-        Ok(Reset { topic, partition, before, offset, fence })
+        Ok(Reset { topic, partition, before, offset, kept, fence })
     }
 
     /// Moves cursors. Each gets this fence, or keeps its own if that is higher.

@@ -3,11 +3,12 @@ use super::{
     PageError,
     diagnostics::Findings,
     format,
+    groups::{confirmed_field, read_confirmed},
     page_request::{FormToken, PageRequest, field},
     topics::RecordPage,
 };
 use crate::{
-    api::http::escaped,
+    api::{http::escaped, operations::groups::OffsetChange},
     monitoring::status::{Consumer, ConsumerLag, Diagnostics, Page},
     security::access::{Right, consumer_of},
 };
@@ -40,6 +41,17 @@ struct Positions<'a> {
     may_reset: bool,
     /// The time of a reset that is yet to be confirmed, as entered. Empty: there is none.
     to: &'a str,
+}
+
+impl Positions<'_> {
+    /// The moves that the page shows, for the form that confirms them.
+    fn confirmed(&self) -> String {
+        let changes = self.positions.iter().filter_map(|(read, target)| {
+            let topic = self.topic.to_owned();
+            Some(OffsetChange { topic, partition: read.source, before: Some(read.offset), offset: (*target)? })
+        });
+        confirmed_field(&Vec::from_iter(changes))
+    }
 }
 
 pub(super) async fn page(request: PageRequest) -> Response {
@@ -99,7 +111,12 @@ async fn with_target(
 pub(super) async fn reset(request: PageRequest, Path(topic): Path<String>, form: Bytes) -> Response {
     let topic = escaped(&topic);
     let name = field(&form, "cursor");
-    let reset = json!({ "name": name, "to": format::in_utc(&field(&form, "to")) });
-    let outcome = request.post(&format!("/_corduroy/topics/{topic}/cursors/reset"), None, &reset).await;
-    request.finish(outcome, &format!("/_corduroy/console/consumers/{topic}?name={}", escaped(&name)))
+    let to = format::in_utc(&field(&form, "to"));
+
+    let outcome = async {
+        let confirmed = read_confirmed(&form)?;
+        let reset = json!({ "name": name, "to": to, "confirmed": confirmed });
+        request.post(&format!("/_corduroy/topics/{topic}/cursors/reset"), None, &reset).await
+    };
+    request.finish(outcome.await, &format!("/_corduroy/console/consumers/{topic}?name={}", escaped(&name)))
 }

@@ -1,6 +1,6 @@
 //! The page "Groups", and the page of one consumer group, which can reset its offsets and delete it.
 use super::{
-    HOME, format,
+    HOME, PageError, format,
     page_request::{FormToken, PageRequest, field},
 };
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
 };
 use askama::Template;
 use axum::{body::Bytes, extract::Path, response::Response};
-use serde_json::json;
+use serde_json::{Value, json};
 
 #[derive(Template)]
 #[template(path = "groups.html")]
@@ -40,6 +40,8 @@ struct ResetPreview<'a> {
     /// Empty: all topics of the group.
     topic: String,
     changes: Vec<OffsetChange>,
+    /// The same, for the form.
+    confirmed: String,
 }
 
 fn route(name: &str) -> String {
@@ -61,22 +63,43 @@ pub(super) async fn one(request: PageRequest, Path(name): Path<String>) -> Respo
     request.show(&format!("Group {name}"), details)
 }
 
-/// Shows the new offsets, or sets them if the form has the field `confirmed`.
+/// The value of the field `confirmed`, with which a form sends back the offsets of its preview.
+pub(super) fn confirmed_field(changes: &[OffsetChange]) -> String {
+    json!(changes).to_string()
+}
+
+/// Reads the field `confirmed`, for the routes that reset offsets. Null: the form has none.
+pub(super) fn read_confirmed(form: &[u8]) -> Result<Value, PageError> {
+    match field(form, "confirmed").as_str() {
+        "" => Ok(Value::Null),
+        text => serde_json::from_str(text)
+            .map_err(|error| PageError::invalid(format!("confirmed: expected the offsets of a preview: {error}"))),
+    }
+}
+
+/// Shows the new offsets, or sets those in the field `confirmed`.
 pub(super) async fn reset(request: PageRequest, Path(name): Path<String>, form: Bytes) -> Response {
-    let is_confirmed = !field(&form, "confirmed").is_empty();
+    let back = format!("{HOME}/groups/{}", escaped(&name));
+    let confirmed = match read_confirmed(&form) {
+        Ok(confirmed) => confirmed,
+        Err(error) => return request.finish(Err(error), &back),
+    };
+    let is_preview = confirmed.is_null();
     let topic = field(&form, "topic");
     let to = match field(&form, "time") {
         time if time.is_empty() => field(&form, "to"),
         time => format::in_utc(&time),
     };
 
-    let body = json!({ "to": to, "topic": Some(&topic).filter(|topic| !topic.is_empty()), "dryRun": !is_confirmed });
-    match request.post_and_read(&format!("{}/reset", route(&name)), None, &body).await {
-        Ok(changes) if !is_confirmed => {
-            let preview = ResetPreview { form_token: request.form_token(), name: &name, to, topic, changes };
+    let only = Some(&topic).filter(|topic| !topic.is_empty());
+    let body = json!({ "to": to, "topic": only, "dryRun": is_preview, "confirmed": confirmed });
+    match request.post_and_read::<Vec<OffsetChange>>(&format!("{}/reset", route(&name)), None, &body).await {
+        Ok(changes) if is_preview => {
+            let confirmed = confirmed_field(&changes);
+            let preview = ResetPreview { form_token: request.form_token(), name: &name, to, topic, changes, confirmed };
             request.show(&format!("Reset group {name}"), Ok(preview))
         }
-        outcome => request.finish(outcome.map(drop), &format!("{HOME}/groups/{}", escaped(&name))),
+        outcome => request.finish(outcome.map(drop), &back),
     }
 }
 

@@ -4,7 +4,7 @@ use crate::{
         entrance,
         http::{Call, Json, Path, Problem, ProblemKind, Routes, delete, get, post, time},
     },
-    groups::{GroupError, Groups, Lag, ResetTo, summary},
+    groups::{GroupError, Groups, Lag, Reset, ResetTo, summary},
     security::access::{Right, consumer_of},
 };
 use axum::http::StatusCode;
@@ -277,6 +277,50 @@ struct GroupReset {
     /// Only show the offsets.
     #[serde(default)]
     dry_run: bool,
+    /// The response of a dry run. Exactly its offsets are set, also if `to` means others by now. The reset is refused if the
+    /// group has moved since.
+    confirmed: Option<Vec<ConfirmedChange>>,
+}
+
+/// The move of a cursor, as it was shown to the person who has confirmed it.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ConfirmedChange {
+    topic: String,
+    #[schemars(range(max = i32::MAX))]
+    partition: u32,
+    /// The present offset. Null: there is none.
+    #[schemars(range(max = i64::MAX))]
+    before: Option<u64>,
+    /// The new offset.
+    #[schemars(range(max = i64::MAX))]
+    offset: u64,
+}
+
+/// Replaces the offsets of a planned reset by the confirmed ones.
+///
+/// # Errors
+/// The reset has other partitions or other present offsets than were confirmed, or a new offset is out of range.
+pub(crate) fn use_confirmed(resets: &mut [Reset], confirmed: &[ConfirmedChange]) -> Result<(), Problem> {
+    let outdated = |why: &str| Problem::rule("confirmed", format!("{why}. Nothing is reset: preview it again"));
+    let other_partitions = || outdated("the preview has other partitions than the reset");
+    if resets.len() != confirmed.len() {
+        return Err(other_partitions());
+    }
+
+    let changes =
+        BTreeMap::from_iter(confirmed.iter().map(|change| ((change.topic.clone(), change.partition), change)));
+    for Reset { topic, partition, before, offset, kept, .. } in resets {
+        let change = changes.get(&(topic.clone(), *partition)).ok_or_else(other_partitions)?;
+        if change.before != *before {
+            return Err(outdated(&format!("the cursor in {topic}/{partition} has moved since the preview")));
+        }
+        if !(kept.start..=kept.end).contains(&change.offset) {
+            return Err(outdated(&format!("{topic}/{partition} does not have offset {} now", change.offset)));
+        }
+        *offset = change.offset;
+    }
+    Ok(())
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -312,7 +356,7 @@ async fn reset(
     Json(request): Json<GroupReset>,
 ) -> Result<Json<Vec<OffsetChange>>, Problem> {
     let name = name.as_str();
-    let GroupReset { to, topic, partition, dry_run } = request;
+    let GroupReset { to, topic, partition, dry_run, confirmed } = request;
     call.audit_object(&format!("to {to}{}", if dry_run { " (dry run)" } else { "" }));
     let to = match (&*to, to.parse()) {
         ("start", _) => ResetTo::Offset(0),
@@ -335,7 +379,11 @@ async fn reset(
         return Err(Problem::rule("topic", format!("group {name:?} has no offsets: name the topic to set them in")));
     }
 
-    let resets = groups.plan_reset(name, partitions, to).await?;
+    let mut resets = groups.plan_reset(name, partitions, to).await?;
+    if let Some(confirmed) = confirmed {
+        use_confirmed(&mut resets, &confirmed)?;
+    }
+
     let mut places = Vec::new();
     for new in resets.iter().filter(|reset| reset.before.is_none()) {
         let cursor = entrance::CursorPath { topic: &new.topic, partition: new.partition, name };

@@ -5,6 +5,7 @@ use crate::{
     api::{
         entrance,
         http::{Call, Json, Path, Problem, Routes, delete, get, post, time},
+        operations::groups::{ConfirmedChange, use_confirmed},
     },
     groups::ResetTo,
     monitoring::data_loss,
@@ -260,6 +261,9 @@ struct ResetRequest {
     name: String,
     /// The consumer continues with the first record at or after this time.
     to: String,
+    /// The moves that a person has confirmed. Exactly these offsets are set, also if `to` means others by now. The reset is
+    /// refused if the cursor has moved since.
+    confirmed: Option<Vec<ConfirmedChange>>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -275,7 +279,7 @@ async fn reset(
     Json(request): Json<ResetRequest>,
 ) -> Result<Json<Vec<Reset>>, Problem> {
     let topic = topic.as_str();
-    let ResetRequest { name, to } = request;
+    let ResetRequest { name, to, confirmed } = request;
     call.audit_object(&format!("{name} to {to}"));
     call.principal().require(Right::Read(topic))?;
     call.principal().require(Right::Cursor(consumer_of(&name)))?;
@@ -290,6 +294,9 @@ async fn reset(
     resets.retain(|reset| reset.before.is_some());
     if resets.is_empty() {
         return Err(Problem::rule("name", format!("{topic} has no cursor {name:?}")));
+    }
+    if let Some(confirmed) = confirmed {
+        use_confirmed(&mut resets, &confirmed)?;
     }
 
     groups.move_cursors(&name, &resets, 0).await?;

@@ -136,10 +136,23 @@ pub(crate) async fn console_finds_records_and_asks_before_it_deletes(live: &Live
 
     let group = async || live.get("/_corduroy/groups/mailer").await;
     live.post("/_corduroy/groups/mailer/reset", r#"{"to":"start","topic":"visits"}"#).await.is(200);
-    assert!(html(send("groups/mailer/reset", "to=end").await).contains("skip records"));
+    let confirmed_in = |preview: String| {
+        let value = preview.split("name=\"confirmed\" value=\"").nth(1).and_then(|rest| rest.split('"').next());
+        corduroy::http::escaped(&value.expect("a hidden field").replace("&#34;", "\"").replace("&quot;", "\""))
+    };
+    let append = async || live.post("/_corduroy/topics/visits/records", r#"[{"value":"c"}]"#).await.is(200);
+    let reset = format!("to=end&confirmed={}", confirmed_in(html(send("groups/mailer/reset", "to=end").await)));
     assert_eq!(group().await.is(200)["lag"], 2, "it asks first");
-    assert_eq!(send("groups/mailer/reset", "to=end&confirmed=yes").await.status.as_u16(), 303);
-    assert_eq!(group().await.is(200)["lag"], 0);
+    append().await;
+    assert_eq!(send("groups/mailer/reset", &reset).await.status.as_u16(), 303);
+    assert_eq!(group().await.is(200)["lag"], 1, "the record after the preview is not skipped");
+    assert_eq!(send("groups/mailer/reset", &reset).await.status.as_u16(), 422, "the group has moved since");
+
+    let preview = page("consumers/visits?name=mailer&to=2100-01-01T00:00").await;
+    let reset = format!("cursor=mailer&to=2100-01-01T00:00&confirmed={}", confirmed_in(preview));
+    append().await;
+    assert_eq!(send("consumers/visits", &reset).await.status.as_u16(), 303);
+    assert_eq!(group().await.is(200)["lag"], 1, "the record after the preview is not skipped");
     assert_eq!(send("groups/mailer/delete", "").await.status.as_u16(), 303);
     group().await.refuses(404, "unknown-group");
 
