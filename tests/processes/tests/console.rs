@@ -336,6 +336,13 @@ async fn check_pages_without_quorum(browser: &Browser, cluster: &mut Cluster, no
     browser
         .wait_for("document.querySelector('#old .notice') && document.querySelectorAll('tbody tr').length >= 3")
         .await;
+    for page in ["topics/order", "topics/order/0", "orders"] {
+        browser.open(&format!("{node}/_corduroy/console/{page}")).await;
+        // An age of ten digits counts from 1970.
+        browser
+            .wait_for(r"/^No quorum\D*(\d{1,9} s old.)?$/.test(document.querySelector('#old .notice')?.innerText)")
+            .await;
+    }
     browser.wait_for("document.querySelector('#lost').hidden").await;
     cluster.nodes[0].kill();
     browser.wait_for("!document.querySelector('#lost').hidden").await;

@@ -55,7 +55,7 @@ pub(crate) async fn page(request: PageRequest) -> Response {
 
 async fn read_day(request: &PageRequest, date: Date) -> Result<DayResponse, PageError> {
     // Slightly old data is enough: past days hardly change, and the page is refreshed regularly.
-    let counters = request.get_stale::<Vec<DayCounter>>(&format!("/activities/{date}")).await?;
+    let counters = request.get_stale::<Vec<DayCounter>>("activity", &format!("/activities/{date}")).await?;
     Ok(DayResponse { date, counters })
 }
 

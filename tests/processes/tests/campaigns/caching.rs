@@ -163,7 +163,8 @@ pub async fn responses_state_how_long_they_may_be_cached(callers: &HttpClient) {
 async fn position(callers: &HttpClient, node: usize) -> String {
     let found = callers.get(node, "/campaign-events?consistency=stale").await;
     assert_eq!(found.status, 200, "{found:?}");
-    assert!(found.header("corduroy-age-ms").is_some_and(|age| age.parse::<u64>().is_ok()), "{found:?}");
+    let has_age = found.header("corduroy-age-ms").is_some_and(|age| age.parse::<u64>().is_ok());
+    assert!(has_age || found.header("corduroy-position") == Some("campaign/0:0"), "{found:?}");
     found
         .header("corduroy-position")
         .filter(|position| position.starts_with("campaign/0:"))

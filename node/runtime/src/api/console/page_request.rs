@@ -23,16 +23,13 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{
     fmt,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tower::ServiceExt as _;
 
 /// Number of rows that a page of a list has at most.
 pub const ROWS: usize = 50;
-
-/// The value of [`PageRequest::age`] as long as all data is current.
-const CURRENT: u64 = u64::MAX;
 
 /// Field of forms with the [`FormToken`] of the session.
 const FORM_TOKEN: &str = "csrf";
@@ -45,8 +42,18 @@ pub struct PageRequest {
     /// The principal and its connection, which the JSON routes get, too.
     client: Extensions,
     form_token: FormToken,
-    /// Age in milliseconds of the oldest data that was read without a quorum, or [`CURRENT`].
-    age: AtomicU64,
+    notices: Mutex<Notices>,
+}
+
+/// What the frame says about the data of a page.
+#[derive(Clone, Default)]
+struct Notices {
+    /// Some data was read without a quorum.
+    is_stale: bool,
+    /// Age in seconds of the oldest of that data. `None`: unknown.
+    age: Option<u64>,
+    /// Those of [`PageRequest::add_notice`].
+    texts: Vec<String>,
 }
 
 /// The CSRF token: a hidden field that each form with `method="post"` must have. It proves that a page of the same session has
@@ -83,8 +90,7 @@ struct Frame<'a> {
     path: &'a str,
     /// Name of the principal. Empty: the cluster runs without security. `None`: the browser is not signed in.
     principal: Option<&'a str>,
-    /// Age of the data in seconds. `None`: it is current.
-    age: Option<u64>,
+    notices: Notices,
     assets: &'a str,
     program: &'a str,
     version: &'a str,
@@ -124,7 +130,7 @@ impl<State: Sync> FromRequestParts<State> for PageRequest {
             query: query.into_owned().collect(),
             client: access::for_same_client(&parts.extensions),
             form_token: FormToken(parts.extensions.get().map(|SessionFormToken(token)| *token)),
-            age: AtomicU64::new(CURRENT),
+            notices: Mutex::default(),
         })
     }
 }
@@ -170,6 +176,35 @@ impl PageRequest {
         leadership.is_ok_and(|known| known.leader.is_none())
     }
 
+    /// Whether a partition of a topic has no leader, or this node reaches no majority of its replicas.
+    fn lacks_quorum(&self, topic: &str) -> bool {
+        let Ok(log) = self.console.services.log() else { return false };
+        let count = log.topic(topic).map_or(0, |topic| topic.partitions.len() as u32);
+        let away = log.disconnected_peers();
+
+        (0..count).filter_map(|partition| log.leadership(topic, partition).ok()).any(|known| {
+            let reached = known.replicas.iter().filter(|node| !away.contains_key(*node)).count();
+            known.leader.is_none() || 2 * reached <= known.replicas.len()
+        })
+    }
+
+    /// Shows a text above the title of this page, for example that a list is incomplete.
+    pub fn add_notice(&self, text: String) {
+        self.notices().texts.push(text);
+    }
+
+    fn notices(&self) -> MutexGuard<'_, Notices> {
+        self.notices.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that a response has data that was read without a quorum.
+    fn mark_stale(&self, response: &RouteResponse) {
+        let millis = response.headers.get(consistency::AGE).and_then(|age| age.to_str().ok()?.parse::<u64>().ok());
+        let mut notices = self.notices();
+        notices.is_stale = true;
+        notices.age = notices.age.max(millis.map(|millis| millis / 1000));
+    }
+
     /// Whether the principal has a right. For routes that check it in their handler.
     pub(super) fn has(&self, right: Right<'_>) -> bool {
         self.client.get::<Principal>().is_some_and(|principal| principal.may(right))
@@ -202,12 +237,17 @@ impl PageRequest {
         }
     }
 
-    /// Calls a JSON route for data that may be a little old, so that the call does not wait for a leader.
+    /// Calls a JSON route for data of a topic that may be a little old, so that the call does not wait for a leader. If the
+    /// topic has no quorum, the page says so.
     ///
     /// # Errors
     /// As [`PageRequest::get`].
-    pub async fn get_stale<T: DeserializeOwned>(&self, path: &str) -> Result<T, PageError> {
-        parse(&self.read_stale(path).await?.body)
+    pub async fn get_stale<T: DeserializeOwned>(&self, topic: &str, path: &str) -> Result<T, PageError> {
+        let response = self.read_stale(path).await?;
+        if self.lacks_quorum(topic) {
+            self.mark_stale(&response);
+        }
+        parse(&response.body)
     }
 
     /// Calls a JSON route that returns a list, and takes the link to the next page from its `Link` header.
@@ -253,7 +293,8 @@ impl PageRequest {
 
     /// Reads current data. After the first failure for lack of a quorum, reads the data of this node and notes its age.
     async fn read(&self, path: &str) -> Result<RouteResponse, PageError> {
-        if self.age.load(Ordering::Relaxed) == CURRENT {
+        let is_stale = self.notices().is_stale;
+        if !is_stale {
             match self.send(Method::GET, path, HeaderMap::new(), Body::empty()).await {
                 Err(error) if error.is(ProblemKind::NO_QUORUM) => {}
                 response => return response,
@@ -261,9 +302,7 @@ impl PageRequest {
         }
 
         let response = self.read_stale(path).await?;
-        let age = response.headers.get(consistency::AGE).and_then(|age| age.to_str().ok()?.parse().ok()).unwrap_or(0);
-        let older = |before| Some(if before == CURRENT { age } else { age.max(before) });
-        let _ = self.age.fetch_update(Ordering::Relaxed, Ordering::Relaxed, older);
+        self.mark_stale(&response);
         Ok(response)
     }
 
@@ -328,7 +367,7 @@ impl PageRequest {
     pub fn html(&self, title: &str, content: &str) -> Response {
         let principal = self.client.get::<Principal>();
         let sections = self.navigation(principal);
-        let age = self.age.load(Ordering::Relaxed);
+        let notices = self.notices().clone();
 
         let frame = Frame {
             title,
@@ -336,7 +375,7 @@ impl PageRequest {
             sections,
             path: &self.path,
             principal: principal.map(Principal::name),
-            age: (age != CURRENT).then_some(age / 1000),
+            notices,
             assets: &assets::VERSION,
             program: program::name(),
             version: self.console.version,
@@ -499,6 +538,22 @@ mod tests {
         nobody.insert(NotSignedIn::NoCredentials);
         let (status, page) = submit("total=5".into(), nobody).await;
         assert!(status == StatusCode::UNAUTHORIZED && page.contains("Not signed in"), "{page}");
+    }
+
+    #[tokio::test]
+    async fn notice_has_an_age_only_if_the_stale_data_has_one() {
+        let (mut parts, ()) = Request::new(()).into_parts();
+        parts.extensions.insert(console(Routes::new()));
+        let request = PageRequest::from_request_parts(&mut parts, &()).await.expect("it is a page");
+
+        for (millis, expected) in
+            [(None, "may be outdated."), (Some(7500_u64), "at least 7 s old."), (None, "7 s old.")]
+        {
+            let headers = HeaderMap::from_iter(millis.map(|millis| (consistency::AGE, HeaderValue::from(millis))));
+            request.mark_stale(&RouteResponse { headers, body: Bytes::new() });
+            let page = to_bytes(request.html("Timers", "").into_body(), usize::MAX).await.expect("a body");
+            assert!(String::from_utf8_lossy(&page).contains(expected), "{page:?}");
+        }
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl Found {
             path.extend(request.query(name).map(|value| format!("&{name}={}", escaped(value))));
         }
 
-        let found: Found = request.get_stale(&path).await?;
+        let found: Found = request.get_stale(topic, &path).await?;
         let further = found.next.as_ref().map(|next| request.link_with("before", next));
         Ok(Found { further, is_continued: request.query("before").is_some(), ..found })
     }

@@ -88,7 +88,8 @@ impl RecordPage {
         partition: u32,
         query: &str,
     ) -> Result<Self, PageError> {
-        request.get_stale(&format!("/_corduroy/topics/{}/partitions/{partition}/records?{query}", escaped(topic))).await
+        let path = format!("/_corduroy/topics/{}/partitions/{partition}/records?{query}", escaped(topic));
+        request.get_stale(topic, &path).await
     }
 
     /// The offset at which the page begins.

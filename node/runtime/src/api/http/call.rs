@@ -563,7 +563,7 @@ impl Call {
 
         let mut progress = self.progress();
         progress.seen.observe(&positions);
-        progress.oldest = Some(progress.oldest.map_or(time, |oldest| oldest.min(time)));
+        progress.oldest = Some(progress.oldest.map_or(time, |oldest| older(oldest, time)));
         progress.newest = progress.newest.max(Some(time));
         Ok(value)
     }
@@ -597,7 +597,8 @@ impl Call {
             headers.insert(idempotency::REPLAY, HeaderValue::from_static("true"));
         }
         if let (Freshness::Stale | Freshness::Nearby, Some(oldest)) = (self.0.freshness, progress.oldest) {
-            headers.insert(consistency::AGE, HeaderValue::from(clock().0.saturating_sub(oldest.0) / 1000));
+            let age = (oldest != NO_TIME).then(|| clock().0.saturating_sub(oldest.0) / 1000);
+            headers.extend(age.map(|age| (consistency::AGE, HeaderValue::from(age))));
             let position = HeaderValue::from_str(&progress.seen.describe()).ok();
             headers.extend(position.map(|position| (consistency::POSITION, position)));
         }
@@ -606,6 +607,14 @@ impl Call {
         headers.extend(session_token::header(&session).map(|token| (session_token::HEADER, token)));
         headers
     }
+}
+
+/// The log time of a partition that was never written.
+const NO_TIME: Timestamp = Timestamp(0);
+
+/// The older of the log times of two reads. [`NO_TIME`] only if neither has a time.
+fn older(one: Timestamp, other: Timestamp) -> Timestamp {
+    if one == NO_TIME || other == NO_TIME { one.max(other) } else { one.min(other) }
 }
 
 /// The time by the clock of this machine.

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Request header for the consistency of a read. The query parameter `consistency` overrides it.
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("corduroy-consistency");
-/// Response header with the age of the data in milliseconds.
+/// Response header with the age of the data in milliseconds. Absent if all partitions that were read were never written.
 pub(crate) const AGE: HeaderName = HeaderName::from_static("corduroy-age-ms");
 /// Response header with the positions of the data.
 pub(crate) const POSITION: HeaderName = HeaderName::from_static("corduroy-position");
