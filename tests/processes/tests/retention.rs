@@ -193,7 +193,9 @@ async fn every_reader_is_told_about_deleted_records() {
 
     let story = http.wait_for(0, &format!("/_corduroy/why/order%2F{order}"), |story| story["steps"] == json!([])).await;
     assert!(story["gaps"].to_string().contains("the steps of order/"), "{story}");
-    let past = http.get(0, &format!("/_corduroy/inspect/payment/{user}")).await;
+    let now = http.get(0, &format!("/_corduroy/inspect/payment/{user}?events=true")).await;
+    assert!(now.body["state"].is_object() && now.body["deletedBefore"].as_u64() > Some(0), "{now:?}");
+    let past = http.get(0, &format!("/_corduroy/inspect/payment/{user}?at=0")).await;
     assert_eq!((past.status, past.problem()), (410, "no-longer-kept"), "{past:?}");
     let resumed = http.get(0, "/notifications?after=0:0-0").await;
     assert_eq!(resumed.status, 410, "{resumed:?}");

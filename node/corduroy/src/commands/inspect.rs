@@ -82,6 +82,9 @@ fn text(found: &Value) -> String {
         Value::Null => "did not exist".to_owned(),
         state => format!("{state:#}").lines().map(with_time).collect::<Vec<_>>().join("\n"),
     };
+    if let Some(start) = found["deletedBefore"].as_u64() {
+        return format!("{head}\n{state}\n\nthe history is gone: the events before offset {start} are deleted");
+    }
     let Some(events) = found["events"].as_array() else { return format!("{head}\n{state}") };
 
     // Without the data of the events, which is long. The JSON output has it.

@@ -34,6 +34,9 @@ struct History {
     key: String,
     partition: u32,
     state: Box<RawValue>,
+    /// The events before this offset are deleted.
+    #[serde(rename = "deletedBefore")]
+    deleted_before: Option<u64>,
     /// Number of events that are not listed.
     earlier: u64,
     events: Vec<Event>,

@@ -1,6 +1,6 @@
 //! `/_corduroy/inspect`: shows the state of an aggregate (the entity with one key in a service) at a point in time, and the
 //! events behind it. The state is computed by replaying the log through `evolve`, the service's function from a state and an
-//! event to the next state.
+//! event to the next state. Once a retention has deleted events, only the current state is known.
 use super::{dead_letters as letters, timers};
 use crate::{
     api::http::{Call, Json, Path, Problem, ProblemKind, Query, Routes, ServicePartition, get, idempotency, time},
@@ -10,7 +10,7 @@ use crate::{
 };
 use axum::http::StatusCode;
 use corduroy_log::Timestamp;
-use corduroy_proto::runtime::step::Cause;
+use corduroy_proto::runtime::{query_call, step::Cause};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -47,6 +47,9 @@ struct AggregateJson {
     at: Option<String>,
     /// `null`: the aggregate did not exist any more.
     state: Value,
+    /// The events of the partition before this offset are deleted. So the state is the current one, and no events are listed.
+    #[serde(rename = "deletedBefore", skip_serializing_if = "Option::is_none")]
+    deleted_before: Option<u64>,
     #[serde(flatten)]
     history: Option<History>,
 }
@@ -140,6 +143,8 @@ struct PastAggregate<'s> {
     /// The key of the aggregate, even if the request used another name.
     key: String,
     replayed: AggregateHistory,
+    /// The first offset that is kept. `None`: no event is deleted.
+    deleted_before: Option<u64>,
 }
 
 /// Computes the state of an aggregate at a point in time. The caller needs the right to read the service.
@@ -165,7 +170,13 @@ async fn aggregate_at<'s>(
         None => key.to_owned(),
     };
     let at = ServicePartition { service, partition: partition_of(&key, partitions) };
-    let end = replay_end(call, at, moment).await?;
+    let kept = call.offsets(at).await?;
+    if kept.start > 0 && matches!(moment, Moment::Now) {
+        let replayed = current_state(call, at, &key).await?;
+        return Ok(PastAggregate { at, key, replayed, deleted_before: Some(kept.start) });
+    }
+
+    let end = replay_end(at, kept, moment)?;
     let replayed = Box::pin(call.services().replay(service, at.partition, &key, end)).await;
     let replayed = replayed.map_err(|error| Problem::of_read(&error, &at.to_string()))?;
 
@@ -178,7 +189,20 @@ async fn aggregate_at<'s>(
         let detail = format!("{key} has no events in {at}{when}");
         return Err(Problem::new(ProblemKind::UNKNOWN_AGGREGATE, detail).with("id", key));
     }
-    Ok(PastAggregate { at, key, replayed })
+    Ok(PastAggregate { at, key, replayed, deleted_before: None })
+}
+
+/// The state that the service has now, without events.
+async fn current_state(call: &Call, at: ServicePartition<'_>, key: &str) -> Result<AggregateHistory, Problem> {
+    let mut answer = call.query(at, query_call::What::Get(key.to_owned())).await?;
+    let Some(aggregate) = answer.aggregates.pop() else {
+        let detail =
+            format!("{key} has no state in {at} now. Whether it had one is unknown, because events are deleted");
+        return Err(Problem::new(ProblemKind::UNKNOWN_AGGREGATE, detail).with("id", key));
+    };
+
+    let last = answer.end.checked_sub(1).map(|offset| (offset, Timestamp(answer.time)));
+    Ok(AggregateHistory { state: Some(aggregate.state), last, ..AggregateHistory::default() })
 }
 
 async fn inspect(
@@ -187,7 +211,7 @@ async fn inspect(
     Query(query): Query<InspectQuery>,
 ) -> Result<Json<AggregateJson>, Problem> {
     let moment = Moment::parse(query.at.as_deref())?;
-    let PastAggregate { at, key, replayed } = aggregate_at(&call, &service, &key, moment).await?;
+    let PastAggregate { at, key, replayed, deleted_before } = aggregate_at(&call, &service, &key, moment).await?;
 
     let decoder = call.services().decoder(at.service);
     let history = query.events.then(|| History {
@@ -201,6 +225,7 @@ async fn inspect(
         offset: replayed.last.map(|(offset, _)| offset),
         at: replayed.last.map(|(_, time)| time::show(time.0)),
         state: replayed.state.map_or(Value::Null, |state| decoder.state(&state).data),
+        deleted_before,
         history,
     }))
 }
@@ -209,11 +234,12 @@ async fn inspect(
 ///
 /// # Errors
 /// The first events of the partition have been deleted, or the requested offset does not exist yet.
-async fn replay_end(call: &Call, at: ServicePartition<'_>, moment: Moment) -> Result<ReplayEnd, Problem> {
-    let Range { start, end } = call.offsets(at).await?;
+fn replay_end(at: ServicePartition<'_>, kept: Range<u64>, moment: Moment) -> Result<ReplayEnd, Problem> {
+    let Range { start, end } = kept;
     if start > 0 {
-        let why =
-            format!("the events before offset {start} of {at} are deleted, and states cannot be computed without them");
+        let why = format!(
+            "the events before offset {start} of {at} are deleted, so only the current state is known: leave out `at`"
+        );
         return Err(Problem::new(ProblemKind::NO_LONGER_KEPT, why)
             .with("partition", at.to_string())
             .with("start", start));
