@@ -1,4 +1,5 @@
 //! The console page of deliveries: the newest ones, or those of a day.
+use crate::latest;
 use askama::Template;
 use corduroy::axum::response::Response;
 use corduroy::{
@@ -27,13 +28,13 @@ struct Delivery {
 pub(crate) async fn page(request: PageRequest) -> Response {
     let content = async {
         let day = request.query("day").unwrap_or_default().to_owned();
-        let path = if day.is_empty() {
-            format!("/deliveries/latest?limit={ROWS}")
+        let list = if day.is_empty() {
+            latest::for_page(&request, "delivery", "/deliveries/latest").await?
         } else {
             let after = escaped(request.query("after").unwrap_or_default());
-            format!("/deliveries?limit={ROWS}&day={}&after={after}", escaped(&day))
+            request.list(&format!("/deliveries?limit={ROWS}&day={}&after={after}", escaped(&day))).await?
         };
-        Ok(Page { list: request.list(&path).await?, day })
+        Ok(Page { list, day })
     };
     request.show("Deliveries", content.await)
 }

@@ -1,5 +1,5 @@
 //! The console's list of orders: the latest ones, or search results. Its forms add an order or mark one as delivered.
-use crate::money::Rate;
+use crate::{latest, money::Rate};
 use askama::Template;
 use corduroy::axum::{body::Bytes, extract::Path, http::Method, response::Response};
 use corduroy::{
@@ -58,7 +58,7 @@ pub(crate) async fn page(request: PageRequest) -> Response {
 
     let content = async {
         let list = if is_latest {
-            request.list(&format!("/orders/latest?limit={ROWS}")).await?
+            latest::for_page(&request, "order", "/orders/latest").await?
         } else {
             let filters = [("customer", customer), ("status", status), ("after", request.query("after"))];
             let query = filters.iter().filter_map(|(name, value)| Some(format!("&{name}={}", escaped((*value)?))));

@@ -1,5 +1,5 @@
 //! The console page of payments: users and their credit, and the history of one user.
-use crate::money::Money;
+use crate::{latest, money::Money};
 use askama::Template;
 use corduroy::axum::response::Response;
 use corduroy::{
@@ -57,7 +57,7 @@ pub(crate) async fn page(request: PageRequest) -> Response {
             }
         }
 
-        let list = request.list(&format!("/payment/latest?limit={ROWS}")).await?;
+        let list = latest::for_page(&request, "payment", "/payment/latest").await?;
         Ok(Page { list, user_id: user_id.to_owned(), account, events })
     };
     request.show("Payments", content.await)

@@ -1,9 +1,9 @@
 //! The console page of stock: the items that changed last, and one that was searched for.
-use crate::money::Money;
+use crate::{latest, money::Money};
 use askama::Template;
 use corduroy::axum::response::Response;
 use corduroy::{
-    console::{List, PageRequest, ROWS},
+    console::{List, PageRequest},
     http::escaped,
 };
 use serde::Deserialize;
@@ -39,7 +39,7 @@ pub(crate) async fn page(request: PageRequest) -> Response {
             "" => None,
             item => request.find(&format!("/stock/find/{}", escaped(item))).await?,
         };
-        let list = request.list(&format!("/stock/latest?limit={ROWS}")).await?;
+        let list = latest::for_page(&request, "stock", "/stock/latest").await?;
         Ok(Page { list, item_id: item_id.to_owned(), details })
     };
     request.show("Stock", content.await)

@@ -1,4 +1,5 @@
 //! The console page of vouchers: the newest, the redeemed or the unredeemed ones. It can also redeem a voucher.
+use crate::latest;
 use askama::Template;
 use corduroy::axum::{extract::Path, http::Method, response::Response};
 use corduroy::{
@@ -35,15 +36,15 @@ struct Voucher {
 pub(crate) async fn page(request: PageRequest) -> Response {
     let content = async {
         let redeemed = request.query("redeemed").unwrap_or_default().to_owned();
-        let path = if redeemed.is_empty() {
-            format!("/vouchers/latest?limit={ROWS}")
+        let list = if redeemed.is_empty() {
+            latest::for_page(&request, "voucher", "/vouchers/latest").await?
         } else {
             let after = escaped(request.query("after").unwrap_or_default());
-            format!("/vouchers?limit={ROWS}&redeemed={}&after={after}", escaped(&redeemed))
+            request.list(&format!("/vouchers?limit={ROWS}&redeemed={}&after={after}", escaped(&redeemed))).await?
         };
 
         let may_redeem = request.may(Method::POST, "/vouchers/any/redeem").await;
-        Ok(Page { list: request.list(&path).await?, redeemed, may_redeem, form_token: request.form_token() })
+        Ok(Page { list, redeemed, may_redeem, form_token: request.form_token() })
     };
     request.show("Vouchers", content.await)
 }
