@@ -9,7 +9,7 @@ pub fn of_retention(cluster: &ClusterStatus, topic: &TopicInfo, new: Retention) 
     let TopicInfo { name, retention: old, .. } = topic;
     let age = new.age.filter(|age| old.age.is_none_or(|old| *age < old));
     let bytes = new.bytes.filter(|bytes| old.bytes.is_none_or(|old| *bytes < old));
-    let share = bytes.map(|bytes| show_size(bytes / u64::from(topic.partitions)));
+    let share = bytes.map(|bytes| show_size(bytes.div_ceil(u64::from(topic.partitions))));
     let limits = [
         age.map(|age| format!("older than {}", show_age(age))),
         share.map(|share| format!("beyond the newest {share} of their partition")),

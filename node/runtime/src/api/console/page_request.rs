@@ -143,8 +143,13 @@ impl PageRequest {
 
     /// A parameter of the query string, without surrounding spaces. `None`: missing or empty.
     pub fn query(&self, name: &str) -> Option<&str> {
+        self.exact_query(name).map(str::trim).filter(|value| !value.is_empty())
+    }
+
+    /// As [`PageRequest::query`], with the spaces: they can be part of the key or the value of a record.
+    pub(super) fn exact_query(&self, name: &str) -> Option<&str> {
         let found = self.query.iter().rev().find(|(other, _)| other == name);
-        found.map(|(_, value)| value.trim()).filter(|value| !value.is_empty())
+        found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 
     /// The link to this page with one parameter of the query string replaced.

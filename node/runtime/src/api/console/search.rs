@@ -56,7 +56,7 @@ impl Found {
     pub(super) async fn search(request: &PageRequest, topic: &str, filters: &[&str]) -> Result<Self, PageError> {
         let mut path = format!("/_corduroy/topics/{}/search?limit={ROWS}", escaped(topic));
         for name in filters.iter().chain(&["before"]) {
-            path.extend(request.query(name).map(|value| format!("&{name}={}", escaped(value))));
+            path.extend(request.exact_query(name).map(|value| format!("&{name}={}", escaped(value))));
         }
 
         let found: Found = request.get_stale(topic, &path).await?;
@@ -78,7 +78,7 @@ impl Found {
 
 pub(super) async fn page(request: PageRequest, Path(topic): Path<String>) -> Response {
     const FILTERS: [&str; 3] = ["key", "text", "header"];
-    let [key, text, header] = FILTERS.map(|name| request.query(name).unwrap_or_default());
+    let [key, text, header] = FILTERS.map(|name| request.exact_query(name).unwrap_or_default());
 
     let page = Found::search(&request, &topic, &FILTERS).await.map(|found| Page {
         topic: &topic,

@@ -218,13 +218,16 @@ pub(super) async fn create(request: PageRequest, form: Bytes) -> Response {
 
 /// The whole number in a field of a form, multiplied by `unit`. `None`: the field is empty.
 pub(super) fn number_field(form: &[u8], name: &str, unit: u64) -> Result<Option<u64>, PageError> {
-    match field(form, name).trim() {
-        "" => Ok(None),
-        text => match text.parse::<u64>().ok().and_then(|number| number.checked_mul(unit)) {
-            None => Err(PageError::invalid(format!("{name}: expected a whole number, found {text:?}"))),
-            number => Ok(number),
-        },
+    let text = field(form, name);
+    if text.is_empty() {
+        return Ok(None);
     }
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(PageError::invalid(format!("{name}: expected a whole number, found {text:?}")));
+    }
+
+    let number = text.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
+    number.map(Some).ok_or_else(|| PageError::invalid(format!("{name}: {text} is too large: enter a smaller number")))
 }
 
 pub(super) async fn append(request: PageRequest, Path(topic): Path<String>, form: Bytes) -> Response {
@@ -250,7 +253,7 @@ pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path
     let content = async {
         let from = request.query("from").unwrap_or_default();
         let at = request.query("at").unwrap_or_default();
-        let key = request.query("key").unwrap_or_default();
+        let key = request.exact_query("key").unwrap_or_default();
 
         let of_key = if key.is_empty() { String::new() } else { format!("&key={}", escaped(key)) };
         let begin = match (at, from) {
@@ -304,6 +307,14 @@ pub(super) async fn records(request: PageRequest, Path((topic, partition)): Path
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn number_that_overflows_is_called_too_large() {
+        let error = |form: &str| format!("{:?}", number_field(form.as_bytes(), "age", 86_400));
+        assert!(error("age=99999999999999999").contains("is too large"));
+        assert!(error("age=999999999999999999999999").contains("is too large"));
+        assert!(error("age=1.5").contains("expected a whole number"));
+    }
 
     #[test]
     fn json_is_indented_and_its_values_are_unchanged() {

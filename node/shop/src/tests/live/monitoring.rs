@@ -156,6 +156,13 @@ pub(crate) async fn console_finds_records_and_asks_before_it_deletes(live: &Live
     assert_eq!(send("groups/mailer/delete", "").await.status.as_u16(), 303);
     group().await.refuses(404, "unknown-group");
 
+    live.post("/_corduroy/topics/visits/records", r#"[{"key":" ","value":"d"}]"#).await.is(200);
+    let of_space = page("topics/visits?key=%20").await;
+    assert!(of_space.contains("topics/visits?key=%20\"") && !of_space.contains("?key=ada"), "{of_space}");
+    assert!(page("backups").await.contains("There is no complete backup"));
+
+    let smallest = html(send("topics/visits/retention", "age-unit=days&size=1&size-unit=bytes").await);
+    assert!(smallest.contains("beyond the newest 1 B of"), "{smallest}");
     let form = "age=36&age-unit=hours&size-unit=GB";
     let question = html(send("topics/visits/retention", form).await);
     assert!(question.contains("Those older than 36h are deleted at once"), "{question}");
