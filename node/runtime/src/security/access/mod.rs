@@ -8,6 +8,7 @@
 //!
 //! - The module `authentication` finds the sender of a request.
 //! - `lease`: whether this node may rely on its cluster map.
+//! - `pace`: how long a principal pauses after it has taken time from others.
 //! - `principal`: the sender of a request, and its rules.
 //! - `quota`: limits each principal's share of a common resource, such as memory.
 //! - `rules`: rights, rules and roles.
@@ -19,6 +20,7 @@
 //!
 //! **Invariant**: a request without a [`Principal`] is refused. It is never treated as an internal request of the node.
 mod lease;
+mod pace;
 mod principal;
 mod quota;
 mod rules;

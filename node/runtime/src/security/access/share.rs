@@ -5,7 +5,9 @@
 //! | memory of connections, requests and responses | three quarters of what others leave | refused as busy, or it waits |
 //! | waiting calls | the same | refused as busy |
 //! | threads of the runtime | half of them, or all while no other client is active | it waits for a turn |
+//! | processor time | [`PROCESSOR_SHARE`] of it, while other clients are active | it pauses |
 //! | appends, changes of cursors and commands in flight | a [window](super::window) | it waits for a place |
+//! | time in which its writes delay lighter names | half | it [pauses](super::pace) |
 //! | reads of records | [`READS`] at once | it waits for a slot |
 //! | other queries | [`QUERIES`] at once, of which one searches whole logs | it waits for a slot |
 //!
@@ -17,17 +19,18 @@
 //! stop the other clients with its name.
 use super::{
     NotSignedIn, Quota, QuotaPermit,
+    pace::{Debt, Writers},
     window::{WindowSizes, Windows, Write, WritePermit},
 };
 use corduroy_log::{Limits, LogError, world::real::ClientConnection};
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, future::BoxFuture};
 use std::{
     cell::Cell,
     collections::HashMap,
     future::poll_fn,
     pin::pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
@@ -37,6 +40,7 @@ use std::{
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::{JoinError, spawn_blocking},
+    time::sleep,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -51,7 +55,13 @@ const UNNAMED_FACTOR: usize = 16;
 /// Estimated bytes of a connection, with the buffers of TLS and of its server.
 const CONNECTION_BYTES: usize = 96 << 10;
 /// A name may use all threads if no other client has been active for this long.
-const ALONE_AFTER: Duration = Duration::from_secs(1);
+const ALONE_AFTER: Duration = Duration::from_millis(250);
+/// The part of the processor time that one name gets while others are active. It is below half, because the work of the log and of
+/// the kernel is not measured.
+const PROCESSOR_SHARE: f64 = 0.4;
+/// A thread notices new requests only after dozens of turns. So after a turn of this length, a name leaves half of the threads free
+/// for [`ALONE_AFTER`], even if it is alone.
+const LONG_TURN: Duration = Duration::from_millis(10);
 
 thread_local! {
     /// Whether this thread runs in a turn. A handler can call a router of its node, and must not wait for its own turn then.
@@ -67,6 +77,7 @@ pub(crate) struct Shares {
     threads: usize,
     activity: Arc<Activity>,
     windows: WindowSizes,
+    writers: Arc<Mutex<Writers>>,
     by_name: Mutex<HashMap<Arc<str>, Share>>,
 }
 
@@ -81,14 +92,23 @@ struct Inner {
     memory: Quota,
     waits: Quota,
     activity: Arc<Activity>,
-    /// The permits that a turn takes while other clients are active. Otherwise it takes one.
-    shared_turn: u32,
+    /// Threads of the runtime.
+    threads: usize,
+    usage: Mutex<Usage>,
     /// One permit for each thread. `None`: the name is empty, as for all clients of a node without a cluster key. They take no turns.
     turns: Option<Arc<Semaphore>>,
     reads: Arc<Semaphore>,
     queries: Arc<Semaphore>,
     searches: Arc<Semaphore>,
     windows: Windows,
+}
+
+/// The processor time that a name has used.
+#[derive(Clone, Copy, Debug)]
+struct Usage {
+    debt: Debt,
+    /// The end of its last [`LONG_TURN`].
+    long_turn: Option<Instant>,
 }
 
 /// Tells whether several clients use a node. It needs no lock, because each turn asks it.
@@ -145,6 +165,7 @@ impl Shares {
             threads,
             activity: Arc::new(Activity::new()),
             windows: WindowSizes::new(limits),
+            writers: Arc::default(),
             by_name: Mutex::default(),
         }
     }
@@ -171,18 +192,20 @@ impl Shares {
         }
 
         let factor = if name.is_empty() { UNNAMED_FACTOR } else { 1 };
+        let name_hash = xxh3_64(name.as_bytes());
         let share = Share(Arc::new(Inner {
             name: name.into(),
-            name_hash: xxh3_64(name.as_bytes()),
+            name_hash,
             memory: self.memory.clone(),
             waits: self.waits.clone(),
             activity: self.activity.clone(),
-            shared_turn: self.threads.min(2) as u32,
+            threads: self.threads,
+            usage: Mutex::new(Usage { debt: Debt::none(Instant::now()), long_turn: None }),
             turns: (!name.is_empty()).then(|| Arc::new(Semaphore::new(self.threads))),
             reads: Arc::new(Semaphore::new(factor * READS)),
             queries: Arc::new(Semaphore::new(factor * QUERIES)),
             searches: Arc::new(Semaphore::new(factor)),
-            windows: Windows::new(self.windows),
+            windows: Windows::new(name_hash, self.writers.clone(), self.windows),
         }));
         by_name.insert(name.into(), share.clone());
         share
@@ -251,7 +274,54 @@ impl Share {
     /// Notes that the name is active, and returns the permits that its next turn takes.
     fn turn_permits(&self, now: Instant) -> u32 {
         self.0.activity.note(self.0.name_hash, now);
-        if self.0.activity.is_shared(now) { self.0.shared_turn } else { 1 }
+        let is_slow = self.usage().long_turn.is_some_and(|ended| now < ended + ALONE_AFTER);
+        if is_slow || self.0.activity.is_shared(now) { self.0.threads.min(2) as u32 } else { 1 }
+    }
+
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.0.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds processor time that was spent for this name outside a turn. Within a turn it does nothing: the turn is measured.
+    pub(crate) fn charge(&self, spent: Duration) {
+        if self.0.turns.is_some() && !IS_IN_TURN.get() {
+            self.add_usage(spent, Instant::now());
+        }
+    }
+
+    fn add_usage(&self, spent: Duration, now: Instant) {
+        let mut usage = self.usage();
+        if spent >= LONG_TURN {
+            usage.long_turn = Some(now);
+        }
+        if self.0.activity.is_shared(now) {
+            usage.debt.add(now - spent, spent.div_f64(PROCESSOR_SHARE * self.0.threads as f64));
+        }
+    }
+
+    /// How long the name must pause. Zero: it may go on.
+    fn remaining_pause(&self, now: Instant) -> Duration {
+        if self.0.activity.is_shared(now) { self.usage().debt.pause(now) } else { Duration::ZERO }
+    }
+
+    /// Waits while the name has used more than its share of the processor time, and other clients are active.
+    pub(crate) async fn pause(&self) {
+        loop {
+            match self.remaining_pause(Instant::now()) {
+                Duration::ZERO => return,
+                pause => sleep(pause.min(ALONE_AFTER)).await,
+            }
+
+            // A name that pauses is active. Otherwise the others would seem to be alone, and that would end the pause.
+            self.0.activity.note(self.0.name_hash, Instant::now());
+        }
+    }
+
+    /// Waits for a turn that takes these permits.
+    async fn await_turn(self, turns: Arc<Semaphore>, permits: u32) -> OwnedSemaphorePermit {
+        let permit = acquire_many(turns, permits).await;
+        self.pause().await;
+        permit
     }
 
     /// Runs a long computation on a thread for blocking work, in one turn.
@@ -263,10 +333,14 @@ impl Share {
         let share = self.clone();
         let task = tokio::spawn(async move {
             let _turn = match &share.0.turns {
-                Some(turns) => Some(acquire_many(turns.clone(), share.turn_permits(Instant::now())).await),
+                Some(turns) => Some(share.clone().await_turn(turns.clone(), share.turn_permits(Instant::now())).await),
                 None => None,
             };
-            spawn_blocking(work).await
+
+            let began = Instant::now();
+            let result = spawn_blocking(work).await;
+            share.charge(began.elapsed());
+            result
         });
         task.await?
     }
@@ -288,7 +362,7 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    /// Calls `poll` as soon as the name has a free thread.
+    /// Calls `poll` as soon as the name has a free thread, and need not pause.
     pub(crate) fn poll<T>(&mut self, cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
         let Some(turns) = self.share.0.turns.as_ref().filter(|_| !IS_IN_TURN.get()) else {
             self.awaited = None;
@@ -296,19 +370,24 @@ impl Turns {
         };
 
         // Mostly a turn is free. That needs no allocation.
-        let permits = self.share.turn_permits(Instant::now());
-        let free = if self.awaited.is_none() { turns.clone().try_acquire_many_owned(permits).ok() } else { None };
+        let began = Instant::now();
+        let permits = self.share.turn_permits(began);
+        let may_begin = self.awaited.is_none() && self.share.remaining_pause(began).is_zero();
+        let free = if may_begin { turns.clone().try_acquire_many_owned(permits).ok() } else { None };
         let permit = match free {
             Some(permit) => permit,
             None => {
-                let awaited = self.awaited.get_or_insert_with(|| Box::pin(acquire_many(turns.clone(), permits)));
-                ready!(awaited.as_mut().poll(cx))
+                let await_turn = || self.share.clone().await_turn(turns.clone(), permits).boxed();
+                ready!(self.awaited.get_or_insert_with(await_turn).as_mut().poll(cx))
             }
         };
         self.awaited = None;
 
         let _turn = Turn::begin(permit);
-        poll(cx)
+        let polled = poll(cx);
+        let now = Instant::now();
+        self.share.add_usage(now - began, now);
+        polled
     }
 }
 
@@ -334,7 +413,7 @@ impl Drop for Turn {
 mod tests {
     use super::*;
     use crate::security::access::take_turns_by_owner;
-    use futures::{FutureExt as _, future::join_all};
+    use futures::future::join_all;
     use std::future::pending;
     use tokio::sync::oneshot;
 
@@ -372,6 +451,30 @@ mod tests {
 
         shares.note_visitor();
         assert_eq!(threads("eve", 7), 4);
+
+        shares.of("eve").add_usage(LONG_TURN, now + Duration::from_secs(9));
+        assert_eq!([threads("eve", 9), threads("eve", 10)], [4, 8]);
+    }
+
+    #[test]
+    fn name_pays_for_processor_time_only_while_others_are_active() {
+        let shares = Shares { threads: 2, ..with_one_thread() };
+        let [eve, ada] = ["eve", "ada"].map(|name| shares.of(name));
+        let spent = Duration::from_millis(800);
+        let now = Instant::now() + spent;
+
+        eve.turn_permits(now);
+        eve.add_usage(spent, now);
+        ada.turn_permits(now);
+        assert_eq!(eve.remaining_pause(now), Duration::ZERO, "she was alone");
+
+        // 800 ms are her share of a second on two threads.
+        eve.add_usage(spent, now);
+        assert!((180..=200).contains(&eve.remaining_pause(now).as_millis()));
+        assert_eq!(ada.remaining_pause(now), Duration::ZERO);
+
+        eve.add_usage(spent, now);
+        assert_eq!(eve.remaining_pause(now + ALONE_AFTER), Duration::ZERO, "the other one has left");
     }
 
     #[tokio::test]

@@ -3,16 +3,20 @@
 //! A *window* is a number of bytes. A name has one for each partition and one for the node, each a quarter of the queue of the log.
 //! It has them three times: for appends, for changes of cursors, and for commands. A write takes a *place* in both windows, and
 //! waits until there is one. A small write counts as larger than it is, so the windows also limit the number of writes.
+//! Then it waits while its name must [pause](super::pace).
 //!
 //! **Invariant**: a place is freed when its write is answered, even if the client takes no answers. A client cannot free it at
 //! once by cancelling its request, because the write would stay in its queue.
-use super::Share;
+use super::{
+    Share,
+    pace::{Flight, Writers},
+};
 use corduroy_log::{Ack, AppendOptions, Limits, LogError, NewRecord, Partition, Scope};
 use std::{
     collections::HashMap,
     hash::BuildHasher as _,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 use tokio::{
     runtime::Handle,
@@ -91,6 +95,9 @@ impl WindowSizes {
 /// The windows of one name.
 #[derive(Debug)]
 pub(super) struct Windows {
+    name_hash: u64,
+    /// Those of all names.
+    writers: Arc<Mutex<Writers>>,
     sizes: WindowSizes,
     /// By lane.
     of_node: [Arc<Semaphore>; 3],
@@ -99,9 +106,9 @@ pub(super) struct Windows {
 }
 
 impl Windows {
-    pub(super) fn new(sizes: WindowSizes) -> Self {
+    pub(super) fn new(name_hash: u64, writers: Arc<Mutex<Writers>>, sizes: WindowSizes) -> Self {
         let of_node = [(); 3].map(|()| Arc::new(Semaphore::new(sizes.node)));
-        Windows { sizes, of_node, of_partitions: Mutex::default() }
+        Windows { name_hash, writers, sizes, of_node, of_partitions: Mutex::default() }
     }
 
     /// Waits for a place. Writes get their places in the order of these calls. `owner`: the share that has these windows.
@@ -116,7 +123,15 @@ impl Windows {
         let permits = async {
             let partition = take(self.of_partition(write), self.sizes.partition, bytes, most).await;
             let node = take(self.of_node[write.kind.lane()].clone(), self.sizes.node, bytes, NODE_FACTOR * most).await;
-            Permits { _partition: partition, _node: node, _owner: owner.clone() }
+
+            // Only once, so that a name cannot starve.
+            let pause = lock(&self.writers).pause(self.name_hash, Instant::now());
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+
+            let flight = lock(&self.writers).begin(self.name_hash, write.kind.lane(), bytes, Instant::now());
+            Permits { _partition: partition, _node: node, flight, writers: self.writers.clone(), _owner: owner.clone() }
         };
 
         let permits = tokio::time::timeout(timeout, permits).await.map_err(|_| self.busy(write))?;
@@ -124,7 +139,7 @@ impl Windows {
     }
 
     fn of_partition(&self, Write { kind, topic, partition, .. }: Write<'_>) -> Arc<Semaphore> {
-        let mut windows = self.of_partitions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = lock(&self.of_partitions);
         let key = windows.hasher().hash_one((kind.lane(), topic, partition));
         if let Some(window) = windows.get(&key) {
             return window.clone();
@@ -153,6 +168,16 @@ impl Windows {
     }
 }
 
+impl Drop for Windows {
+    fn drop(&mut self) {
+        lock(&self.writers).forget(self.name_hash);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Takes bytes of a window of this size, in which `most` writes fit. A write that is larger than the window takes all of it.
 async fn take(window: Arc<Semaphore>, size: usize, bytes: usize, most: usize) -> OwnedSemaphorePermit {
     let bytes = bytes.clamp(size / most, size);
@@ -163,8 +188,16 @@ async fn take(window: Arc<Semaphore>, size: usize, bytes: usize, most: usize) ->
 struct Permits {
     _partition: OwnedSemaphorePermit,
     _node: OwnedSemaphorePermit,
+    flight: Flight,
+    writers: Arc<Mutex<Writers>>,
     /// A share that nobody refers to is forgotten, with its windows.
     _owner: Share,
+}
+
+impl Drop for Permits {
+    fn drop(&mut self) {
+        lock(&self.writers).finish(self.flight, Instant::now());
+    }
 }
 
 /// The place of one write in the windows of its sender. The default is for clients without a name, who have no windows.
@@ -270,6 +303,22 @@ mod tests {
         enter("ada", WriteKind::Append, 0).await.expect("another name");
         enter("eve", WriteKind::Append, 1).await.expect("another partition");
         enter("eve", WriteKind::Cursor, 0).await.expect("another kind");
+    }
+
+    #[tokio::test]
+    async fn writer_pauses_after_it_has_delayed_a_lighter_one() {
+        let shares = shares();
+        let enter = async |name, bytes| shares.of(name).enter(write(WriteKind::Append, 0, bytes), LONG).await;
+        let delay = Duration::from_millis(100);
+
+        let places = [enter("eve", MIB).await, enter("ada", 1).await];
+        sleep(delay).await;
+        let answered = Instant::now();
+        drop(places);
+
+        enter("ada", 1).now_or_never().expect("she does not wait").expect("her window is empty");
+        enter("eve", 1).await.expect("her window is empty");
+        assert!(answered.elapsed() > delay / 2);
     }
 
     #[tokio::test]
