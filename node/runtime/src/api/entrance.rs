@@ -222,11 +222,6 @@ impl Entrance<'_> {
         self.shared.shares().of(self.principal.name())
     }
 
-    /// Runs a future in the [turns](Share::in_turns) of the sender.
-    pub(crate) async fn in_turns<F: Future>(self, future: F) -> F::Output {
-        if self.principal.name().is_empty() { future.await } else { self.share().in_turns(future).await }
-    }
-
     /// As [`Share::begin_wait`], and records a refusal for `status`.
     pub fn begin_wait(self, partitions: usize) -> Option<QuotaPermit> {
         let permit = self.share().begin_wait(partitions);

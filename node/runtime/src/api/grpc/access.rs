@@ -8,7 +8,7 @@
 //! **Invariant**: a method without an entry is refused. [`METHODS`] has the entries for the methods of a node, and the
 //! application lists its own.
 use self::MethodAccess::{Needs, Public, Unaudited};
-use super::error_codes::Failure;
+use super::{error_codes::Failure, turns::CallTurns};
 use crate::{
     api::{
         entrance::{Audited, Entrance},
@@ -172,7 +172,7 @@ async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: N
     let (caller, access) = identify(shared, methods, &call, &mut body).await?;
     drop(waiting);
 
-    let body = authorize(&caller, access, call.uri.path().trim_start_matches('/'), body).await?;
+    let mut body = authorize(&caller, access, call.uri.path().trim_start_matches('/'), body).await?;
     let Caller { principal, audit, .. } = caller;
     call.extensions.insert(principal.clone());
 
@@ -182,6 +182,11 @@ async fn serve(shared: &Shared, methods: &MethodTable, request: Request, next: N
         call.extensions.insert(anonymous.clone());
         let response = next.run(Request::from_parts(call, anonymous.count_request(body))).await;
         return Ok(response.map(|body| anonymous.count_response(body)));
+    }
+
+    // Before `check_late_body`, so that rights are checked after the wait for a turn.
+    if !principal.name().is_empty() {
+        call.extensions.insert(CallTurns::begin(shared.shares().of(principal.name()), &mut body));
     }
 
     // The Log service checks the right for each message itself. `check_late_body` would end its streams at any change of rights.

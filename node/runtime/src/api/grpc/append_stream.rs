@@ -16,6 +16,7 @@ use super::{
     access::Caller,
     error_codes::Failure,
     log::{RoutedAppend, route_append},
+    turns::Metered,
 };
 use crate::{
     api::shared::Shared,
@@ -24,7 +25,7 @@ use crate::{
 use corduroy_log::{Ack, LogError};
 use corduroy_proto::v1::{self, append_stream_response::Outcome};
 use failed_targets::{FailedTargets, Target};
-use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream::BoxStream};
 use std::{
     collections::HashMap,
     ops::ControlFlow,
@@ -60,7 +61,7 @@ type Answers = mpsc::Sender<Result<v1::AppendStreamResponse, Status>>;
 pub(super) fn serve(
     shared: Shared,
     caller: Caller,
-    requests: Streaming<v1::AppendStreamRequest>,
+    requests: Metered<Streaming<v1::AppendStreamRequest>>,
 ) -> Result<BoxStream<'static, Result<v1::AppendStreamResponse, Status>>, Status> {
     let memory = StreamMemory { share: caller.entrance().share(), usage: Arc::default() };
     memory.add(MEMORY_STEP)?;
@@ -143,7 +144,7 @@ struct PendingAppend {
 }
 
 impl Reader {
-    async fn run(mut self, mut requests: Streaming<v1::AppendStreamRequest>) {
+    async fn run(mut self, mut requests: Metered<Streaming<v1::AppendStreamRequest>>) {
         let shared = self.shared.clone();
         let stopping = async move {
             shared.stopping().await;
@@ -156,7 +157,7 @@ impl Reader {
 
         loop {
             let request = tokio::select! {
-                request = requests.message() => request,
+                request = requests.try_next() => request,
                 () = &mut stopping => return,
                 _ = checks.tick() => match self.caller.require_any_right() {
                     Ok(()) => continue,
@@ -167,7 +168,7 @@ impl Reader {
             };
             match request {
                 Ok(Some(request)) => {
-                    // Not the reading: while that waited for a turn, HTTP/2 would buffer requests that nothing counts.
+                    // Only this takes turns, so that an idle stream does not count as an active client.
                     if share.in_turns(pin!(self.take(request))).await.is_break() {
                         return;
                     }

@@ -89,8 +89,8 @@ impl GrpcCalls {
     }
 }
 
-/// Runs the handler of a change in the turns of its sender. Its message, which has this many bytes, counts against the sender's
-/// memory, because it may have to wait.
+/// Runs the handler of a change. Its message, which has this many bytes, counts against the sender's memory, because it may have to
+/// wait.
 pub(super) async fn within_share<R>(
     call: &Call,
     bytes: usize,
@@ -103,7 +103,7 @@ pub(super) async fn within_share<R>(
     // Twice, because the handler encodes a command.
     let share = call.entrance().share();
     let _memory = share.reserve(2 * bytes).ok_or(NotSignedIn::OverQuota)?;
-    share.in_turns(handler).await
+    handler.await
 }
 
 /// The gRPC reply for the result of a call.

@@ -15,6 +15,8 @@ const FIXED_32: u64 = 5;
 pub(super) struct DecodedSize {
     /// The numbers of the fields that are counted, from the outermost message to the innermost.
     path: &'static [u64],
+    /// Whether the method takes many messages.
+    is_stream: bool,
     position: usize,
     /// Where the open messages on that path end.
     ends: Vec<usize>,
@@ -39,11 +41,15 @@ impl DecodedSize {
             "/corduroy.v1.Log/AppendStream" => &[2, 3, 2],
             _ => return None,
         };
-        Some(DecodedSize { path, ..DecodedSize::default() })
+        Some(DecodedSize { path, is_stream: method.ends_with("Stream"), ..DecodedSize::default() })
+    }
+
+    pub(super) fn is_stream(&self) -> bool {
+        self.is_stream
     }
 
     pub(super) fn begin_message(&mut self) {
-        *self = DecodedSize { path: self.path, ..DecodedSize::default() };
+        *self = DecodedSize { path: self.path, is_stream: self.is_stream, ..DecodedSize::default() };
     }
 
     /// Memory for the elements that have arrived, without their content.

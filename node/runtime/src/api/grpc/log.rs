@@ -7,6 +7,7 @@ use super::{
     lookup,
     message_memory::{EncodedStream, ResponseMemory},
     message_size, subscribe,
+    turns::CallTurns,
 };
 use crate::{
     api::{
@@ -25,18 +26,12 @@ use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
-use std::{pin::pin, time::Duration};
 use tonic::{Request, Response, Status, Streaming};
 
 /// Bytes of a page if the reader gives no limit.
 pub(super) const DEFAULT_PAGE: u64 = 1 << 20;
 /// Largest page in bytes. [`message_size`] has the exact limit of a response.
 pub(super) const MAX_PAGE: u64 = 4 << 20;
-
-/// A request whose decoded size exceeds this has some 200,000 records or headers, and decoding it has blocked a thread. Its
-/// sender has to pause for about ten times as long as the decoding took.
-const COSTLY_BYTES: usize = 16 << 20;
-const PAUSE_PER_MIB: Duration = Duration::from_millis(10);
 
 /// The Log service of one node.
 pub(super) struct LogApi {
@@ -80,7 +75,7 @@ impl LogApi {
     ) -> Result<T, Status> {
         let share = caller.entrance().share();
         let _slot = share.query_slot().await;
-        let found = share.in_turns(Box::pin(lookup)).await.map_err(|error| self.status(&error))?;
+        let found = lookup.await.map_err(|error| self.status(&error))?;
 
         // The right may have ended while the call waited.
         caller.entrance().check_read(topic).map_err(|error| self.refusal(&error))?;
@@ -161,15 +156,10 @@ pub(super) fn route_append(
     request: v1::AppendRequest,
 ) -> Result<RoutedAppend, Box<Failure>> {
     let failure = |error: LogError| Box::new(Failure::new(&error, shared.opened()));
-    let sender = caller.name().into();
-    let bytes = request.records.iter().map(entrance::decoded_bytes).sum();
-    let quota = shared.shares().memory();
-    let memory = quota.take(&sender, bytes).filter(|_| !quota.is_suspended(&sender));
-    if bytes > COSTLY_BYTES && !sender.is_empty() {
-        quota.suspend(&sender, PAUSE_PER_MIB * (bytes >> 20) as u32);
-    }
-
     caller.entrance().check_append(&request.topic).map_err(|error| Failure::of_request(&error, shared.opened()))?;
+
+    let bytes = request.records.iter().map(entrance::decoded_bytes).sum();
+    let memory = shared.shares().memory().take(&caller.name().into(), bytes);
     find_partition(shared, caller, request, memory.ok_or_else(Failure::no_message_memory)?).map_err(failure)
 }
 
@@ -200,7 +190,7 @@ impl log_server::Log for LogApi {
             let place = caller.entrance().begin_append(&topic, number, &records, self.shared.append_timeout()).await?;
             place.submit(&partition, &records, &options)
         };
-        let answer = caller.entrance().in_turns(pin!(append)).await.map_err(|error| self.status(&error))?;
+        let answer = append.await.map_err(|error| self.status(&error))?;
         let ack = answer.await;
         Ok(Response::new(ack.map_err(|error| self.status(&error))?.into()))
     }
@@ -212,8 +202,9 @@ impl log_server::Log for LogApi {
         request: Request<Streaming<v1::AppendStreamRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         self.log()?;
+        let turns = CallTurns::of(request.extensions());
         let (caller, requests) = self.split(request)?;
-        append_stream::serve(self.shared.clone(), caller, requests).map(Response::new)
+        append_stream::serve(self.shared.clone(), caller, turns.meter(requests)).map(Response::new)
     }
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<v1::ReadResponse>, Status> {
@@ -233,8 +224,7 @@ impl log_server::Log for LogApi {
         // Wait for other nodes first, so that a partition without a majority keeps no slot.
         partition.offsets(consistency).await.map_err(|error| self.status(&error))?;
         let _slot = caller.entrance().begin_read(&request.topic).await.map_err(|error| self.refusal(&error))?;
-        let read = partition.read(request.offset, max_bytes, max_records, Consistency::Stale);
-        let page = caller.entrance().share().in_turns(Box::pin(read)).await;
+        let page = partition.read(request.offset, max_bytes, max_records, Consistency::Stale).await;
         let page = page.map_err(|error| self.status(&error))?;
 
         let mut records = convert::stored_records(page.records);
@@ -257,6 +247,7 @@ impl log_server::Log for LogApi {
         request: Request<Streaming<v1::SubscribeRequest>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
         let memory = request.extensions().get::<ResponseMemory>().cloned().expect("every call of a server has it");
+        let turns = CallTurns::of(request.extensions());
         let (mut caller, mut requests) = self.split(request)?;
         let start = subscribe::first(&mut requests).await?;
         caller.renew()?;
@@ -272,7 +263,7 @@ impl log_server::Log for LogApi {
 
         let waiting = caller.entrance().begin_wait(1);
         let waiting = waiting.ok_or_else(|| Failure::not_signed_in(NotSignedIn::OverQuota).into_status())?;
-        let subscriber = subscribe::Subscriber { caller, requests, memory, _waiting: waiting };
+        let subscriber = subscribe::Subscriber { caller, requests: turns.meter(requests), memory, _waiting: waiting };
         let messages = subscribe::serve(self.shared.clone(), subscriber, partition, start, restore_id);
 
         let mut response = Response::new(stream::empty().boxed());

@@ -12,7 +12,7 @@
 //! A call whose handler has stopped reading its requests also holds memory for the bytes that HTTP/2 may buffer for it.
 //!
 //! All of this counts against the principal's share of the node's memory for clients. Anonymous calls have a separate pool.
-use super::{STREAM_WINDOW, decoded_size::DecodedSize, error_codes::Failure};
+use super::{STREAM_WINDOW, decoded_size::DecodedSize, error_codes::Failure, turns::CallTurns};
 use crate::security::{
     access::{NotSignedIn, Principal, Quota, QuotaPermit},
     authentication::anonymous::{AnonymousRequest, keep_with, request_bytes},
@@ -105,7 +105,7 @@ pub(super) fn last_frame<T>(status: &Status) -> Frame<T> {
     Frame::trailers(trailers)
 }
 
-/// Limits the memory of the messages of all calls.
+/// Limits the memory of the messages of all calls. Runs each call in its [`CallTurns`], once the call itself is counted.
 pub(super) fn limit(routes: Routes, memory: &Quota) -> Routes {
     limit_to(routes, MemoryPool::new(memory.clone(), DELAY))
 }
@@ -131,13 +131,15 @@ fn limit_to(routes: Routes, pool: MemoryPool) -> Routes {
             let is_append = decoded.is_some();
             request.extensions_mut().insert(memory.clone());
             let request = request.map(|body| Body::new(RequestBody::new(body, pool, connection, decoded)));
-            let mut response = next.run(request).await;
+            let turns = CallTurns::of(request.extensions());
+            let mut response = turns.run(next.run(request)).await;
 
             // The answers to appends must not be refused. Their handlers have counted them.
             let encoded = response.extensions_mut().remove().and_then(EncodedStream::into_body);
             let memory = (encoded.is_none() && !is_append).then_some(memory);
             response.map(|body| {
-                Body::new(ResponseBody { body: encoded.unwrap_or(body), memory, call: Some(Arc::new(call)) })
+                let body = ResponseBody { body: encoded.unwrap_or(body), memory, call: Some(Arc::new(call)) };
+                Body::new(turns.meter(body))
             })
         }
     };
@@ -247,14 +249,9 @@ impl RequestBody {
     }
 
     fn hold_window(&mut self) -> Result<(), Status> {
-        if self.window.is_some() {
-            return Ok(());
+        if self.window.is_none() {
+            self.window = Some(self.pool.take(STREAM_WINDOW as usize)?);
         }
-        if self.pool.quota.is_suspended(&self.pool.principal) {
-            return Err(Failure::no_message_memory().into_status());
-        }
-
-        self.window = Some(self.pool.take(STREAM_WINDOW as usize)?);
         Ok(())
     }
 
@@ -289,7 +286,7 @@ impl RequestBody {
 
     /// Follows a part of a message. After the last part, reserves memory for decoding the message.
     fn count_part(&mut self, part: &[u8]) -> Result<(), Status> {
-        self.decoded.iter_mut().for_each(|decoded| decoded.receive(part));
+        let decoding = self.scan(part)?;
         if self.missing > 0 {
             return Ok(());
         }
@@ -300,12 +297,19 @@ impl RequestBody {
             self.buffer_bytes *= 2;
         }
 
-        let Some(decoded) = &mut self.decoded else { return Ok(()) };
-        if decoded.bytes() > STREAM_WINDOW as usize {
-            self.decoding = Some(self.pool.take(decoded.bytes())?);
-        }
-        decoded.begin_message();
+        self.decoding = decoding.or(self.decoding.take());
+        self.decoded.iter_mut().for_each(DecodedSize::begin_message);
         Ok(())
+    }
+
+    /// Counts the records in a part of a message, and reserves memory for decoding all so far. So a message with too many is refused
+    /// before its end. `None`: the memory for the window covers them.
+    fn scan(&mut self, part: &[u8]) -> Result<Option<QuotaPermit>, Status> {
+        let Some(decoded) = &mut self.decoded else { return Ok(None) };
+        decoded.receive(part);
+
+        let bytes = decoded.bytes();
+        (bytes > STREAM_WINDOW as usize).then(|| self.pool.take(bytes)).transpose()
     }
 }
 
@@ -314,7 +318,11 @@ impl HttpBody for RequestBody {
     type Error = axum::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        self.decoding = None;
+        // The only message of a call reaches its handler after the end of the body, which may have to wait.
+        if self.decoded.as_ref().is_some_and(DecodedSize::is_stream) {
+            self.decoding = None;
+        }
+
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         if let Poll::Ready(Some(Ok(frame))) = &polled
             && let Some(data) = frame.data_ref()
@@ -435,17 +443,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn append_of_too_many_records_is_refused_before_it_is_decoded() {
+    async fn append_of_too_many_records_is_refused_before_its_end() {
         let receive = |message: Vec<u8>| {
             let pool = MemoryPool::new(Quota::new(10 * MIB), LONG);
             let decoded = DecodedSize::of_method("/corduroy.v1.Log/Append");
             let mut body = RequestBody::new(Body::empty(), pool, ClientConnection::default(), decoded);
-            body.receive(&[&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat())
+            // The last byte is missing.
+            body.receive(&[&[0][..], &(message.len() as u32 + 1).to_be_bytes(), &message].concat())
                 .map_err(|status| status.code())
         };
         // Empty records, and then empty topic names.
         assert_eq!(receive([0x1a, 0].repeat(100_000)), Err(Code::ResourceExhausted));
         assert_eq!(receive([0x0a, 0].repeat(100_000)), Ok(()));
+    }
+
+    #[tokio::test]
+    async fn decoded_append_holds_memory_until_its_request_ends() {
+        use futures::FutureExt as _;
+        let pool = MemoryPool::new(Quota::new(100 * MIB), LONG);
+        let message = [&[0][..], &200_000_u32.to_be_bytes(), &[0x1a, 0].repeat(100_000)].concat();
+        let body = Body::from_stream(stream::iter([Ok::<_, Infallible>(message)]).chain(stream::pending()));
+        let decoded = DecodedSize::of_method("/corduroy.v1.Log/Append");
+        let body = RequestBody::new(body, pool.clone(), ClientConnection::default(), decoded);
+        let mut body = Body::new(body).into_data_stream();
+
+        assert!(matches!(body.next().await, Some(Ok(_))));
+        assert!(body.next().now_or_never().is_none());
+        assert!(pool.quota.held_by("") > 10 * MIB);
     }
 
     #[tokio::test]
@@ -464,8 +488,6 @@ mod tests {
         assert!(matches!(open("ada").next().await, Some(Ok(_))));
         assert!(stalled.next().now_or_never().is_none());
         assert_eq!(memory.free(), 10 * MIB, "an idle stream holds nothing");
-        memory.suspend(&"eve".into(), LONG);
-        assert!(matches!((open("eve").next().await, open("ada").next().await), (Some(Err(_)), Some(Ok(_)))));
     }
 
     #[tokio::test]

@@ -10,6 +10,7 @@
 //!
 //! A request that is larger than the largest batch plus `SLACK` is refused before it is decoded. Responses are limited
 //! by `message_size.rs`. `message_memory.rs` limits the memory of all messages that clients send or take too slowly.
+//! `turns.rs` counts the processor time of each call against the share of its sender.
 //! Nothing is compressed: a node announces no encoding, and refuses requests that use one.
 //!
 //! **Invariant**: errors of the log and of services get their gRPC codes and reasons in `failure.rs` only.
@@ -30,6 +31,7 @@ mod lookup;
 mod message_memory;
 mod message_size;
 mod subscribe;
+mod turns;
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,8 @@
 //! Streams a partition to a subscriber, as encoded batches or as records. The subscriber grants credit in bytes, and
 //! gets no more than that.
-use super::{access::Caller, convert, error_codes::Failure, message_memory::ResponseMemory, message_size};
+use super::{
+    access::Caller, convert, error_codes::Failure, message_memory::ResponseMemory, message_size, turns::Metered,
+};
 use crate::{
     api::shared::Shared,
     security::access::{QuotaPermit, Share},
@@ -9,7 +11,7 @@ use bytes::Bytes;
 use corduroy_log::{LogError, Partition, PlacedBatch, Record};
 use corduroy_proto::v1::{self, subscribe_request::Message};
 use futures::{
-    StreamExt as _,
+    StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream, Stream},
 };
 use tokio::sync::mpsc;
@@ -37,7 +39,7 @@ pub(super) async fn first(requests: &mut Streaming<v1::SubscribeRequest>) -> Res
 /// The client of a subscription.
 pub(super) struct Subscriber {
     pub(super) caller: Caller,
-    pub(super) requests: Streaming<v1::SubscribeRequest>,
+    pub(super) requests: Metered<Streaming<v1::SubscribeRequest>>,
     pub(super) memory: ResponseMemory,
     /// Counts the subscription among the waiting calls of the client.
     pub(super) _waiting: QuotaPermit,
@@ -162,7 +164,7 @@ impl SubscriptionTask {
 
         loop {
             tokio::select! {
-                request = self.client.requests.message() => match request? {
+                request = self.client.requests.try_next() => match request? {
                     None => return Ok(()),
                     Some(request) => self.grant(request)?,
                 },

@@ -3,7 +3,6 @@ use corduroy_log::{Refusals, world::real::is_fair_share};
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
 };
 
 /// An amount of which each principal may hold a [share](is_fair_share). Clones refer to the same amount.
@@ -17,8 +16,6 @@ pub(crate) struct Quota {
 struct Holdings {
     total: usize,
     by_principal: HashMap<Arc<str>, usize>,
-    /// For each suspended principal, the time at which that ends.
-    suspended: HashMap<Arc<str>, Instant>,
     report: Option<Report>,
 }
 
@@ -62,19 +59,6 @@ impl Quota {
     /// The amount that no principal holds.
     pub(crate) fn free(&self) -> usize {
         self.limit - self.lock().total
-    }
-
-    /// Marks a principal as [suspended](Quota::is_suspended) for this long. If it is suspended already, that is extended.
-    pub(crate) fn suspend(&self, principal: &Arc<str>, duration: Duration) {
-        let now = Instant::now();
-        let mut held = self.lock();
-        held.suspended.retain(|_, until| *until > now);
-        *held.suspended.entry(principal.clone()).or_insert(now) += duration;
-    }
-
-    /// Whether a principal has to pause, because it has used more than it had reserved.
-    pub(crate) fn is_suspended(&self, principal: &str) -> bool {
-        self.lock().suspended.get(principal).is_some_and(|until| *until > Instant::now())
     }
 
     /// The amount that a principal holds.
