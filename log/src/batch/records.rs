@@ -4,6 +4,9 @@ use crate::{error::LogError, limits::Limits, producer::ProducerStamp};
 use bytes::{BufMut, BytesMut};
 use corduroy_proto::{NewRecord, Timestamp};
 
+/// Headers of one record. A read always returns its first record, so this bounds the work for that one.
+const MAX_HEADERS: usize = 1000;
+
 /// The checked and encoded records of one append, to be joined with others into a batch.
 #[derive(Debug, Default)]
 pub(crate) struct EncodedRecords {
@@ -95,8 +98,8 @@ pub(super) fn check_record(index: usize, record: &NewRecord, limits: &Limits) ->
             "record {index} has a header name of {length} bytes; the limit is 65535"
         )));
     }
-    if count > usize::from(u16::MAX) {
-        return Err(LogError::Invalid(format!("record {index} has {count} headers; the limit is 65535")));
+    if count > MAX_HEADERS {
+        return Err(LogError::Invalid(format!("record {index} has {count} headers; the limit is {MAX_HEADERS}")));
     }
 
     let mut values = record

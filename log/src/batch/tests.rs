@@ -223,6 +223,16 @@ fn exceeded_limits_are_reported_with_size_and_limit() {
     assert!(matches!(EncodedRecords::encode(&[], Conditions::default(), &limits), Err(LogError::Invalid(_))));
 }
 
+#[test]
+fn record_with_more_than_1000_headers_is_refused() {
+    let encode = |count| {
+        let record = NewRecord { headers: vec![Header::default(); count], ..NewRecord::null() };
+        Batch::encode(&[record], &Limits::default(), Timestamp(7)).map(drop)
+    };
+    assert_eq!(encode(1000), Ok(()));
+    assert_eq!(encode(1001), Err(LogError::Invalid("record 0 has 1001 headers; the limit is 1000".into())));
+}
+
 /// Also the flag of a null value, if the value has bytes.
 #[test]
 fn reserved_bits_of_record_are_refused() {

@@ -110,6 +110,7 @@ fn cases() -> Vec<Case> {
     const SPLIT: &str = "appended to 0, 1, 2";
     let large = vec![NewRecord::new("x".repeat(RECORD_BYTES + 1))];
     let many = vec![NewRecord::new("x".repeat(100)); 2500];
+    let headers = vec![(0..1001).fold(NewRecord::new("x"), |record, _| record.with_header("h", "v"))];
     vec![
         case("append to a partition", append(Some(1), &["c"]), "appended to 1"),
         case("append with a key", append(None, &["c"]), "appended to 2"),
@@ -122,6 +123,11 @@ fn cases() -> Vec<Case> {
         case(
             "append above `limits.record`",
             Action::Append { partition: Some(0), records: large, sequence: None },
+            REFUSED,
+        ),
+        case(
+            "append a record with 1001 headers",
+            Action::Append { partition: Some(0), records: headers, sequence: None },
             REFUSED,
         ),
         case(

@@ -298,6 +298,12 @@ fn json_of(record: &NewRecord) -> Value {
     if let Some(key) = &record.key {
         json["key"] = String::from_utf8_lossy(key).into();
     }
+    if !record.headers.is_empty() {
+        let headers = record.headers.iter();
+        json["headers"] = headers
+            .map(|header| json!({ "name": header.name, "value": String::from_utf8_lossy(&header.value) }))
+            .collect();
+    }
     json
 }
 

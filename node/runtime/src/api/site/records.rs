@@ -32,7 +32,7 @@ use tokio::time::timeout;
 const MAX_WAIT_SECONDS: u64 = 50;
 /// The most bytes that JSON needs for one byte of a text: `\u0001`.
 const ESCAPED_BYTES: usize = 6;
-/// The most bytes that JSON needs around the texts of a record, which may have 65,535 headers.
+/// Bytes of JSON that are allowed around the texts of a record: for its fields, its headers and white space.
 const FIELD_BYTES: usize = 2 << 20;
 /// Maximum number of cursors of a page. One more is read to find the next page.
 const MAX_CURSORS: u32 = 999;
