@@ -77,7 +77,7 @@ fn offsets_are_dense_and_reads_stop_at_the_applied_offset() {
         assert!(matches!(past, Err(LogError::OffsetOutOfRange { offset: 4, end: 3, .. })), "{past:?}");
 
         partition.append(records(&[""; 9])).await.unwrap();
-        let empty = partition.read(3, 100, u32::MAX, Consistency::Stale).await.unwrap().records;
+        let empty = partition.read(3, 500, u32::MAX, Consistency::Stale).await.unwrap().records;
         assert_eq!(empty.len(), 4, "empty records fill a page, too");
     });
 }
@@ -125,6 +125,21 @@ fn conditional_append_succeeds_only_at_expected_end() {
         assert!(before.iter().all(|record| !["late", "early", "never"].iter().any(|value| record.value == value)));
         log.shutdown().await;
         assert_eq!(read(open(config(), sim.clone(), sim.env(1)).await).await, before);
+    });
+}
+
+#[test]
+fn empty_records_and_headers_fill_a_page() {
+    with_log(|_, log| async move {
+        let partition = log.partition("order", 0).unwrap();
+        let with_headers = (0..98).fold(NewRecord::new(""), |record, _| record.with_header("", ""));
+        partition.append(vec![NewRecord::new(""); 500]).await.unwrap();
+        partition.append(vec![with_headers; 10]).await.unwrap();
+
+        for (offset, max_bytes, count) in [(7, 12_800, 100), (501, 12_800, 2), (501, 1, 1)] {
+            let page = partition.read(offset, max_bytes, u32::MAX, Consistency::Stale).await.unwrap().records;
+            assert_eq!((page[0].offset, page.len()), (offset, count));
+        }
     });
 }
 

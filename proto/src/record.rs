@@ -190,6 +190,12 @@ impl Record {
         (self.key.as_ref().map_or(0, Bytes::len) + self.value.len() + headers) as u64
     }
 
+    /// Bytes that the record counts as in a page: its [size](Record::size) plus 32, at least 128, and 64 more for each header. So the
+    /// limit of a page also bounds the memory and the work for records and headers that are empty.
+    pub fn page_bytes(&self) -> u64 {
+        (self.size() + 32).max(128) + 64 * self.headers.len() as u64
+    }
+
     /// The timestamp that Kafka clients see, in milliseconds since 1970: the event time, or else the log time.
     pub fn timestamp_ms(&self) -> i64 {
         self.event_time_ms.unwrap_or((self.time.0 / 1000).cast_signed())

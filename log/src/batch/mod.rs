@@ -134,9 +134,15 @@ impl Batch {
 
     /// Decodes the records. The first one gets the offset `base`. Keys and values share the memory of the batch.
     pub fn decode(&self, base: Offset) -> Result<Vec<Record>, BatchError> {
+        self.decode_from(base, base).collect()
+    }
+
+    /// As [`Batch::decode`], but only the records from offset `from` on, and each one only when it is taken. Ends after an error.
+    pub fn decode_from(&self, base: Offset, from: Offset) -> impl Iterator<Item = Result<Record, BatchError>> + use<> {
         let time = self.time();
-        let place = |(offset, record): (Offset, Result<NewRecord, _>)| record.map(|record| record.at(offset, time));
-        (base..).zip(self.0.records()).map(place).collect()
+        let first = from.max(base);
+        let records = self.0.records().skip((first - base) as usize);
+        records.zip(first..).map(move |(record, offset)| record.map(|record| record.at(offset, time)))
     }
 
     /// Decodes the records, to append them again.

@@ -55,6 +55,21 @@ fn decoding_gives_back_what_was_encoded() {
 }
 
 #[test]
+fn decoding_from_an_offset_skips_the_records_before_it() {
+    let batch = sealed(&sample());
+    let all = batch.decode(40).unwrap();
+    for (from, skipped) in [(0, 0), (40, 0), (41, 1), (42, 2), (43, 3), (99, 3)] {
+        let records: Result<Vec<_>, _> = batch.decode_from(40, from).collect();
+        assert_eq!(records.unwrap(), all[skipped..], "from offset {from}");
+    }
+
+    let mut bytes = batch.bytes().to_vec();
+    bytes[FIXED + 10] = 4;
+    let unknown = Batch::from_verified(bytes.into(), 0).unwrap();
+    assert_eq!(Vec::from_iter(unknown.decode_from(0, 2)), [Err(BatchError::Reserved(0))]);
+}
+
+#[test]
 fn joined_requests_keep_their_order() {
     let encode = |text: &'static str| {
         EncodedRecords::encode(&[NewRecord::new(text)], Conditions::default(), &Limits::default()).unwrap()

@@ -2,12 +2,9 @@
 //!
 //! A *view* is an index on this node that is built from the log, and may lag behind it. `find` uses a second view, which indexes the state
 //! of the partition's state machine (the *machine*).
-use super::{
-    Core, Partition, PlacedBatch,
-    fold::LogPosition,
-    read::{READ_CHUNK, RECORD_OVERHEAD},
-};
+use super::{Core, Partition, PlacedBatch, fold::LogPosition, read::READ_CHUNK};
 use crate::{
+    batch::Batch,
     error::LogError,
     id::Offset,
     producer::digest_of,
@@ -81,10 +78,11 @@ impl Partition {
                 read => read?,
             };
             for PlacedBatch { base, batch } in batches {
-                let records = batch.decode(base).map_err(|error| core.damaged(error.to_string()))?;
-                let is_match = |record: &Record| record.offset >= from && record.timestamp_ms() >= timestamp_ms;
-                if let Some(record) = records.into_iter().find(is_match) {
-                    return Ok(Some(record));
+                for record in batch.decode_from(base, from) {
+                    let record = record.map_err(|error| core.damaged(error.to_string()))?;
+                    if record.timestamp_ms() >= timestamp_ms {
+                        return Ok(Some(record));
+                    }
                 }
             }
             next = after.offset;
@@ -101,7 +99,7 @@ impl Partition {
         self.offset_at(time, consistency).await.map(|found| (found.offset, found.end))
     }
 
-    /// Reads records of a key from `offset` on, in order: at least one if there is one, about `max_bytes` of keys, values and headers, and
+    /// Reads records of a key from `offset` on, in order: at least one if there is one, about `max_bytes` of [`Record::page_bytes`], and
     /// `max_records` at most. A page may be shorter than these limits. Continue from [`KeyPage::next`]. An offset before the start means
     /// the start.
     ///
@@ -142,17 +140,19 @@ impl Partition {
             let has_more = batches.len() == KEY_BATCHES;
 
             for KeyBatch { last, position } in batches {
-                let batch = core.batch_at(position)?;
-                read_bytes += batch.iter().map(Record::size).sum::<u64>();
-                for record in
-                    batch.into_iter().filter(|found| found.offset >= from && found.key.as_deref() == Some(key))
-                {
+                let base = position.base;
+                for record in core.batch_at(position)?.decode_from(base, from) {
+                    let record = record.map_err(|error| core.damaged(error.to_string()))?;
+                    read_bytes += record.page_bytes();
+                    if record.key.as_deref() != Some(key) {
+                        continue;
+                    }
                     if !page.records.is_empty()
                         && (page_bytes >= max_bytes || page.records.len() >= max_records as usize)
                     {
                         return Ok(page);
                     }
-                    page_bytes += record.size() + RECORD_OVERHEAD;
+                    page_bytes += record.page_bytes();
                     page.next = record.offset + 1;
                     page.records.push(record);
                 }
@@ -254,13 +254,12 @@ impl Core {
         Ok(end)
     }
 
-    /// The records of a batch that the view found. The view fits the log, so a batch without records there means damage.
-    fn batch_at(&self, position: EntryPosition) -> Result<Vec<Record>, LogError> {
+    /// A batch that the view found. The view fits the log, so a batch without records there means damage.
+    fn batch_at(&self, position: EntryPosition) -> Result<Batch, LogError> {
         let EntryPosition { index, base } = position;
         let entries = self.read_range(LogPosition { index, offset: base }, index + 1, READ_CHUNK)?;
 
         let batch = entries.into_iter().next().filter(|entry| entry.added > 0).and_then(|entry| entry.batch);
-        let batch = batch.ok_or_else(|| self.damaged(format!("entry {index} has no records")))?;
-        batch.decode(base).map_err(|error| self.damaged(error.to_string()))
+        batch.ok_or_else(|| self.damaged(format!("entry {index} has no records")))
     }
 }

@@ -28,13 +28,11 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 /// Approximate bytes of entries to read at once.
 pub(super) const READ_CHUNK: u64 = 256 << 10;
-/// Bytes that are added to the size of each record in a page. Without them, a page of empty records would have no limit.
-pub(super) const RECORD_OVERHEAD: u64 = 32;
 /// Pause between attempts to find a leader.
 const LEADER_POLL: Duration = Duration::from_millis(10);
 
 impl Partition {
-    /// Reads records from `offset` on: at least one if there is one, about `max_bytes` of keys, values and headers, and `max_records` at
+    /// Reads records from `offset` on: at least one if there is one, about `max_bytes` of [`Record::page_bytes`], and `max_records` at
     /// most. The result is empty if there is no record at `offset` yet.
     ///
     /// # Errors
@@ -109,11 +107,9 @@ impl Page {
             return Ok(());
         }
 
-        for record in batch.decode(base)? {
-            if record.offset < self.offset {
-                continue;
-            }
-            self.bytes += record.size() + RECORD_OVERHEAD;
+        for record in batch.decode_from(base, self.offset) {
+            let record = record?;
+            self.bytes += record.page_bytes();
             self.records.push(record);
             if self.is_full() {
                 break;

@@ -39,9 +39,7 @@ impl PlacedBatch {
     /// # Errors
     /// [`BatchError`] if the records do not match the header of the batch.
     pub fn records(&self, from: Offset) -> Result<Vec<Record>, BatchError> {
-        let mut records = self.batch.decode(self.base)?;
-        records.retain(|record| record.offset >= from);
-        Ok(records)
+        self.batch.decode_from(self.base, from).collect()
     }
 }
 

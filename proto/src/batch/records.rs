@@ -137,6 +137,19 @@ impl Iterator for Records {
         Some(record)
     }
 
+    /// Skips records without decoding them. If one of them is truncated or has unknown flags, its error is returned.
+    fn nth(&mut self, skipped: usize) -> Option<Self::Item> {
+        for _ in 0..skipped {
+            let mut rest = &self.batch[self.at..];
+            if self.remaining() == 0 || take_outline(&mut rest).is_none_or(|outline| outline.has_unknown_flags) {
+                break;
+            }
+            self.at = self.batch.len() - rest.len();
+            self.number += 1;
+        }
+        self.next()
+    }
+
     /// Limits the count in the header by the number of bytes, because the header may be wrong.
     fn size_hint(&self) -> (usize, Option<usize>) {
         let most = (self.batch.len() - self.at) / FIXED;
@@ -159,6 +172,7 @@ pub fn event_times(content: &[u8]) -> impl Iterator<Item = Option<i64>> {
 struct Outline<'a> {
     key: Option<&'a [u8]>,
     event_time_ms: Option<i64>,
+    has_unknown_flags: bool,
 }
 
 fn outlines(mut content: &[u8]) -> impl Iterator<Item = Outline<'_>> {
@@ -171,7 +185,8 @@ fn take_outline<'a>(records: &mut &'a [u8]) -> Option<Outline<'a>> {
     let value_len = fixed.get_u32_le();
     let key_len = fixed.get_u32_le();
     let headers = fixed.get_u16_le();
-    let event_time_ms = match fixed.get_u16_le() & HAS_TIME {
+    let flags = fixed.get_u16_le();
+    let event_time_ms = match flags & HAS_TIME {
         0 => None,
         _ => Some(rest.split_off(..TIME_BYTES)?.get_i64_le()),
     };
@@ -190,5 +205,5 @@ fn take_outline<'a>(records: &mut &'a [u8]) -> Option<Outline<'a>> {
     rest.split_off(..value_len as usize)?;
 
     *records = rest;
-    Some(Outline { key, event_time_ms })
+    Some(Outline { key, event_time_ms, has_unknown_flags: flags & !(NULL_VALUE | HAS_TIME) != 0 })
 }

@@ -4,7 +4,7 @@ use super::{
     access::Caller, convert, error_codes::Failure, message_memory::ResponseMemory, message_size, turns::Metered,
 };
 use crate::{
-    api::shared::Shared,
+    api::{reader::page, shared::Shared},
     security::access::{QuotaPermit, Share},
 };
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use futures::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream, Stream},
 };
+use std::iter;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -76,6 +77,9 @@ struct Answer {
     records: u64,
 }
 
+/// The answers of one read. Each is built when it is taken, so that only one has decoded records at a time.
+type Answers = Box<dyn Iterator<Item = Result<Answer, LogError>> + Send>;
+
 /// An answer that is ready to be sent.
 struct EncodedAnswer {
     /// `Err`: there is no memory.
@@ -86,7 +90,7 @@ struct EncodedAnswer {
 
 /// Reads the answers of a subscription, within the share of its client.
 struct Reader {
-    reads: BoxStream<'static, Result<Vec<Answer>, LogError>>,
+    reads: BoxStream<'static, Result<Answers, LogError>>,
     /// The offset of the next read.
     next: u64,
     partition: Partition,
@@ -112,7 +116,7 @@ impl Reader {
     /// The answers of the next read. Memory for all of them is reserved now. `None`: the last read has failed.
     async fn read(&mut self) -> Option<Vec<Result<EncodedAnswer, LogError>>> {
         Some(match self.reads.next().await? {
-            Ok(answers) => answers.into_iter().map(|answer| Ok(self.encode(answer))).collect(),
+            Ok(answers) => answers.map(|answer| answer.map(|answer| self.encode(answer))).collect(),
             Err(error) => vec![Err(error)],
         })
     }
@@ -133,7 +137,7 @@ impl SubscriptionTask {
         let from = start.offset;
         let reads = if start.batches {
             let batches = self.partition.subscribe_batches(from, ANSWER_BYTES);
-            batches.map(move |batches| encode_batches(&batches?, from)).boxed()
+            batches.map(move |batches| batches.map(|batches| encode_batches(&batches, from))).boxed()
         } else {
             self.partition.subscribe(from, ANSWER_BYTES).map(|records| records.map(encode_records)).boxed()
         };
@@ -214,19 +218,30 @@ impl SubscriptionTask {
 }
 
 /// Encodes batches. One that is too large for a message is sent as records, from offset `from` on.
-fn encode_batches(batches: &[PlacedBatch], from: u64) -> Result<Vec<Answer>, LogError> {
+fn encode_batches(batches: &[PlacedBatch], from: u64) -> Answers {
     let is_small = |placed: &PlacedBatch| placed.batch.bytes().len() as u64 <= ANSWER_BYTES;
-    let mut answers = Vec::new();
+    let mut answers: Vec<Answers> = Vec::new();
     for batches in batches.chunk_by(|one, next| is_small(one) && is_small(next)) {
         match batches {
             [large] if large.batch.bytes().len() > message_size::LIST_BYTES => {
-                let records = large.records(from).map_err(|error| LogError::Unavailable(error.to_string()))?;
-                answers.extend(encode_records(records));
+                answers.push(encode_in_pages(large.clone(), from));
             }
-            _ => answers.push(batch_answer(batches)),
+            _ => answers.push(Box::new(iter::once(Ok(batch_answer(batches))))),
         }
     }
-    Ok(answers)
+    Box::new(answers.into_iter().flatten())
+}
+
+fn encode_in_pages(batch: PlacedBatch, from: u64) -> Answers {
+    let mut records = page::decode(vec![batch], from);
+    let pages = iter::from_fn(move || -> Option<Answers> {
+        match page::take_page(&mut records, message_size::LIST_BYTES as u64, usize::MAX) {
+            Ok(page) if page.is_empty() => None,
+            Ok(page) => Some(encode_records(page)),
+            Err(error) => Some(Box::new(iter::once(Err(error)))),
+        }
+    });
+    Box::new(pages.flatten())
 }
 
 fn batch_answer(batches: &[PlacedBatch]) -> Answer {
@@ -239,7 +254,7 @@ fn batch_answer(batches: &[PlacedBatch]) -> Answer {
     Answer { response, records: batches.iter().map(|placed| u64::from(placed.batch.records())).sum() }
 }
 
-fn encode_records(records: Vec<Record>) -> Vec<Answer> {
+fn encode_records(records: Vec<Record>) -> Answers {
     let mut answers = Vec::new();
     let mut records = convert::stored_records(records);
     while !records.is_empty() {
@@ -247,7 +262,7 @@ fn encode_records(records: Vec<Record>) -> Vec<Answer> {
         answers.push(record_answer(records));
         records = excess;
     }
-    answers
+    Box::new(answers.into_iter().map(Ok))
 }
 
 fn record_answer(records: Vec<v1::StoredRecord>) -> Answer {
@@ -283,7 +298,7 @@ mod tests {
     fn answers_with_batches_fit_the_default_limit_of_clients() {
         // The second batch does not fit beside the first, and the third does not fit at all.
         let batches = batches(&[(4, 125_000), (4, 998_576), (5, 1_000_000), (1, 10), (1, 10)]);
-        let answers = encode_batches(&batches, 2).expect("the batches are valid");
+        let answers = encode_batches(&batches, 2).collect::<Result<Vec<_>, _>>().expect("the batches are valid");
         let sent = answers.iter().map(|Answer { response, records }| {
             assert!(response.encoded_len() < 4 << 20, "{} bytes", response.encoded_len());
             (response.batches.len(), response.records.len(), *records, response.next_offset)
@@ -293,7 +308,8 @@ mod tests {
 
     #[test]
     fn large_batch_is_sent_from_the_requested_offset_on() {
-        let answers = encode_batches(&batches(&[(5, 1_000_000)]), 2).expect("the batch is valid");
+        let answers: Result<Vec<_>, _> = encode_batches(&batches(&[(5, 1_000_000)]), 2).collect();
+        let answers = answers.expect("the batch is valid");
         let offsets: Vec<u64> =
             answers.iter().flat_map(|answer| &answer.response.records).map(|record| record.offset).collect();
         assert_eq!(offsets, [2, 3, 4]);

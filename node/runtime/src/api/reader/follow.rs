@@ -1,8 +1,7 @@
 //! Follows partitions of a topic as one stream of records. The records of one partition are in order.
-use super::position::Position;
+use super::{page, position::Position};
 use crate::security::access::{NotSignedIn, QuotaPermit, Share};
-use corduroy_log::{Consistency, Log, LogError, Record, Subscription, Timestamp};
-use corduroy_proto::Header;
+use corduroy_log::{Consistency, Log, LogError, PlacedBatch, Record, Subscription, Timestamp};
 use futures::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
@@ -93,7 +92,7 @@ pub fn follow_partition(
     from: u64,
     on_trim: OnTrim,
 ) -> Result<RecordStream, LogError> {
-    Source { log: log.clone(), topic: topic.into(), partition, on_trim, share: None }.follow(from)
+    Source { log: log.clone(), topic: topic.into(), partition, on_trim, share: None }.follow(from).map(until_error)
 }
 
 /// A partition that is followed.
@@ -106,9 +105,11 @@ struct Source {
     share: Option<Share>,
 }
 
-/// The records of one read.
+/// The batches of one read. Their records are decoded one by one, when the stream returns them.
 struct Page {
-    records: Vec<Record>,
+    batches: Vec<PlacedBatch>,
+    /// The offset of the first record to return.
+    from: u64,
     memory: Option<QuotaPermit>,
 }
 
@@ -151,10 +152,10 @@ impl Source {
                 .unwrap_or_else(|| Err(LogError::Stopped("the read has ended".into())))
         });
 
-        let records_of = move |Page { records, memory }| {
-            stream::iter(records).map(move |record| {
+        let records_of = move |Page { batches, from, memory }| {
+            stream::iter(page::decode(batches, from)).map(move |record| {
                 let _until_the_page_is_taken = &memory;
-                Ok::<_, LogError>(PartitionRecord { partition, record })
+                record.map(|record| PartitionRecord { partition, record })
             })
         };
         Ok(pages.map_ok(records_of).try_flatten().boxed())
@@ -164,9 +165,10 @@ impl Source {
 impl Reader {
     async fn read(&mut self) -> Result<Page, LogError> {
         loop {
+            let from = self.subscription.next_offset();
             let page = match self.source.share.clone() {
                 Some(share) => self.read_within(&share).await,
-                None => self.subscription.next().await.map(|records| Page { records, memory: None }),
+                None => self.subscription.next_batches().await.map(|batches| Page { batches, from, memory: None }),
             };
             match page {
                 Err(LogError::Trimmed { start, .. }) if self.source.on_trim == OnTrim::Skip => {
@@ -187,18 +189,11 @@ impl Reader {
             _ => None,
         };
 
-        let mut records = Vec::new();
-        let mut bytes = 0;
-        for placed in self.subscription.next_batches().await? {
-            // The records refer to the bytes of their batch.
-            bytes += placed.batch.bytes().len();
-            records.extend(placed.records(from).map_err(|error| LogError::Unavailable(error.to_string()))?);
-        }
-
-        let headers: usize = records.iter().map(|record| record.headers.capacity()).sum();
-        let memory = share.reserve(bytes + records.capacity() * size_of::<Record>() + headers * size_of::<Header>());
+        let batches = self.subscription.next_batches().await?;
+        let bytes: usize = batches.iter().map(|placed| size_of::<PlacedBatch>() + placed.batch.bytes().len()).sum();
+        let memory = share.reserve(bytes);
         let memory = memory.ok_or_else(|| LogError::Unavailable(NotSignedIn::OverQuota.to_string()))?;
-        Ok(Page { records, memory: Some(memory) })
+        Ok(Page { batches, from, memory: Some(memory) })
     }
 }
 

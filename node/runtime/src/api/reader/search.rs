@@ -4,7 +4,7 @@
 //! page is full, or when its time or its bytes are used up.
 //!
 //! **Invariant**: the pages of a search have each matching record once, unless they report its partition as unreadable.
-use super::follow::PartitionRecord;
+use super::{follow::PartitionRecord, page};
 use corduroy_log::{
     Consistency, Log, LogError, Offset, Record, Timestamp,
     world::{self, Instant},
@@ -24,8 +24,6 @@ const MIN_CHUNK: u64 = 4;
 const MAX_CHUNK: u64 = 2048;
 /// A chunk is given up for a smaller one when it has this many bytes.
 const CHUNK_BYTES: u64 = 4 << 20;
-/// What a record costs beside its size, so that empty records count, too.
-const RECORD_OVERHEAD: u64 = 64;
 
 /// A request for one page.
 pub(crate) struct Search<'a> {
@@ -142,16 +140,19 @@ impl Search<'_> {
                 records = here.read(next, PAGE_BYTES, (offsets.end - next) as u32, Consistency::Stale).await?.records;
             }
             if records.is_empty() {
-                subscription.skip_to(next);
-                records = subscription.next().await?;
+                if subscription.next_offset() != next {
+                    subscription = log.subscribe(self.topic, partition, next)?;
+                }
+                let batches = subscription.next_batches().await?;
+                records = page::take_page(page::decode(batches, next), CHUNK_BYTES, (offsets.end - next) as usize)?;
             }
 
-            for record in records.into_iter().take((offsets.end - next) as usize) {
+            for record in records {
                 next = record.offset + 1;
-                chunk.bytes += record.size() + RECORD_OVERHEAD;
+                chunk.bytes += record.page_bytes();
                 chunk.time.get_or_insert(record.time);
                 if (self.matches)(&record) {
-                    chunk.matching.push(record);
+                    chunk.matching.push(page::detach(record));
                 }
             }
         }
@@ -231,11 +232,11 @@ impl Found {
 
     /// Leaves the records for which the page has no room to the next one.
     fn cut_off_oldest(&mut self, limit: usize) {
-        let mut bytes: u64 = self.records.iter().map(|found| found.record.size()).sum();
+        let mut bytes: u64 = self.records.iter().map(|found| found.record.page_bytes()).sum();
         while (self.records.len() > limit || (self.records.len() > 1 && bytes > PAGE_BYTES))
             && let Some(PartitionRecord { partition, record }) = self.records.pop()
         {
-            bytes -= record.size();
+            bytes -= record.page_bytes();
             if let Some(progress) = self.partitions.iter_mut().find(|progress| progress.partition == partition) {
                 progress.unread.end = record.offset + 1;
                 progress.time = Some(record.time);
