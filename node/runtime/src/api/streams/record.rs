@@ -6,8 +6,12 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use corduroy_log::{Header, NewRecord, Record};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor},
+};
 use serde_json::{Value, value::RawValue};
+use std::fmt;
 
 /// `serde_json` parses at most 128 levels of nesting. This many of them are reserved for the document around a record.
 const OUTER_LEVELS: usize = 28;
@@ -49,7 +53,60 @@ impl<'r> RecordContent<'r> {
 /// Whether a text is JSON that common parsers accept, also inside another document.
 pub(crate) fn is_portable_json(text: &str) -> bool {
     let nested = || [&"[".repeat(OUTER_LEVELS), text, &"]".repeat(OUTER_LEVELS)].concat();
-    serde_json::from_str::<&RawValue>(text).is_ok() && serde_json::from_str::<Value>(&nested()).is_ok()
+    serde_json::from_str::<&RawValue>(text).is_ok() && serde_json::from_str::<Parsed>(&nested()).is_ok()
+}
+
+/// JSON that was parsed and discarded. A [`Value`] can take a hundred times the size of its text, and [`IgnoredAny`] checks neither
+/// nesting, nor numbers, nor surrogates.
+struct Parsed;
+
+impl<'de> Deserialize<'de> for Parsed {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
+        json.deserialize_any(Parsed)
+    }
+}
+
+impl<'de> Visitor<'de> for Parsed {
+    type Value = Parsed;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any JSON")
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<Parsed, E> {
+        Ok(Parsed)
+    }
+
+    fn visit_bool<E: de::Error>(self, _: bool) -> Result<Parsed, E> {
+        Ok(Parsed)
+    }
+
+    fn visit_i64<E: de::Error>(self, _: i64) -> Result<Parsed, E> {
+        Ok(Parsed)
+    }
+
+    fn visit_u64<E: de::Error>(self, _: u64) -> Result<Parsed, E> {
+        Ok(Parsed)
+    }
+
+    fn visit_f64<E: de::Error>(self, _: f64) -> Result<Parsed, E> {
+        Ok(Parsed)
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Parsed, E> {
+        // Readers that use `serde_json` give a member with this name a special meaning.
+        if text == "$serde_json::private::RawValue" { Err(E::custom("a reserved name")) } else { Ok(Parsed) }
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Parsed, A::Error> {
+        while items.next_element::<Parsed>()?.is_some() {}
+        Ok(Parsed)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Parsed, A::Error> {
+        while members.next_entry::<Parsed, Parsed>()?.is_some() {}
+        Ok(Parsed)
+    }
 }
 
 /// A record as JSON, with its partition and offset.
@@ -279,5 +336,20 @@ fn parse_bytes(
             Err(error) => Err(RecordFieldError::InvalidBase64 { field, reason: error.to_string() }),
         },
         (Some(_), Some(_)) => Err(RecordFieldError::TextAndBase64(field)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_is_portable_only_if_common_parsers_accept_it() {
+        assert!(is_portable_json(r#"{"a":[null,true,-1,2,0.5,"\n",{}]}"#));
+
+        let deep = "[".repeat(110) + &"]".repeat(110);
+        for text in [deep.as_str(), r#""\ud800""#, "1e999", "1,2", r#"{"$serde_json::private::RawValue":1}"#] {
+            assert!(!is_portable_json(text), "{text}");
+        }
     }
 }
