@@ -86,5 +86,5 @@ async fn late_body_is_refused(cluster: &Cluster) {
     stream.write_all(b"{}").await.unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.contains("rights of the sender"), "{answer}");
+    assert!(answer.contains("HTTP/1.1 503") && answer.contains("rights of the sender"), "{answer}");
 }

@@ -1,5 +1,6 @@
 //! Extractors like those of axum, whose errors are [`Problem`]s.
 use super::{Problem, origin, problem::ProblemKind};
+use crate::security::authentication::late_refusal;
 use axum::{
     extract::{
         self, FromRequest, FromRequestParts, OptionalFromRequest, Request, path::ErrorKind, rejection::PathRejection,
@@ -108,7 +109,10 @@ impl RawBody {
                 ProblemKind::TOO_LARGE,
                 "the request body is larger than 1 MiB, or than the limit of this route",
             ),
-            _ => Problem::malformed("body", rejection.body_text()),
+            _ => match late_refusal(&rejection) {
+                Some(why) => Problem::new(ProblemKind::NO_QUORUM, why),
+                None => Problem::malformed("body", rejection.body_text()),
+            },
         })
     }
 }
@@ -178,6 +182,7 @@ fn malformed<E: ToString>(error: serde_path_to_error::Error<E>) -> Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::security::authentication::rights_changed;
     use axum::body::Body;
     use futures::{StreamExt as _, stream};
     use std::convert::Infallible;
@@ -191,6 +196,15 @@ mod tests {
 
         let complete = RawBody::read(Request::new(Body::from("{}")), BODY_TIMEOUT).await;
         assert_eq!(complete.expect("the body is complete").0, "{}");
+    }
+
+    #[tokio::test]
+    async fn change_of_rights_during_an_upload_is_answered_with_503() {
+        let body = Body::from_stream(stream::iter([Ok(Bytes::from_static(b"{")), Err(rights_changed())]));
+        let problem = RawBody::read(Request::new(body), BODY_TIMEOUT).await.expect_err("the body has failed");
+
+        assert_eq!(problem.detail(), "the rights of the sender may have changed: send the request again");
+        assert_eq!(problem.into_response().status(), StatusCode::SERVICE_UNAVAILABLE);
     }
 
     #[test]

@@ -4,6 +4,8 @@ use crate::security::{access::Principal, guard::Guard};
 use axum::body::{Body, Bytes};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::{
+    error::Error,
+    iter::successors,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -30,6 +32,17 @@ pub(crate) fn check_late_body(guard: &Arc<Guard>, principal: &Principal, body: B
     Body::new(CheckedBody { body, guard: guard.clone(), principal: principal.clone(), checked: Instant::now() })
 }
 
+/// The error of such a body. gRPC sends it as it is, and HTTP finds it with [`late_refusal`].
+pub(crate) fn rights_changed() -> axum::Error {
+    axum::Error::new(Status::unavailable("the rights of the sender may have changed: send the request again"))
+}
+
+/// The message for the sender, if [`check_late_body`] has caused this error.
+pub(crate) fn late_refusal<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e str> {
+    let mut causes = successors(Some(error), |&error| error.source());
+    causes.find_map(|cause| cause.downcast_ref::<Status>()).map(Status::message)
+}
+
 impl HttpBody for CheckedBody {
     type Data = Bytes;
     type Error = axum::Error;
@@ -38,8 +51,7 @@ impl HttpBody for CheckedBody {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if self.checked.elapsed() >= CHECK_AFTER {
             if self.guard.life.opened().is_some_and(|log| !self.principal.is_unchanged(log)) {
-                let status = Status::unavailable("the rights of the sender may have changed: send the request again");
-                return Poll::Ready(Some(Err(axum::Error::new(status))));
+                return Poll::Ready(Some(Err(rights_changed())));
             }
             self.checked = Instant::now();
         }

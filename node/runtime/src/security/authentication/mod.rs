@@ -7,7 +7,9 @@ mod browser_session;
 mod late_body;
 mod request_audit;
 
-pub(crate) use late_body::check_late_body;
+#[cfg(test)]
+pub(crate) use late_body::rights_changed;
+pub(crate) use late_body::{check_late_body, late_refusal};
 pub(crate) use request_audit::RequestAudit;
 
 use crate::security::{
