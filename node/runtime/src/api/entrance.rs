@@ -503,14 +503,24 @@ impl Entrance<'_> {
 
         let prefix = format!("{}/", consumer_of(name));
         let owner: Arc<str> = format!("{prefix}{topic}/{partition}").into();
-        let place = self.shared.new_cursors().take(&owner, growth);
-        let being_created = self.shared.new_cursors().held_by(&owner);
+        loop {
+            let place = self.shared.new_cursors().take(&owner, growth);
+            let being_created = self.shared.new_cursors().held_by(&owner);
 
-        let next = log.cursors(topic, partition, &prefix, CURSORS_PER_CONSUMER, Consistency::Stale).await?;
-        let own = next.iter().filter(|(other, _)| other.starts_with(&prefix));
-        let existing: usize = own.map(|(_, cursor)| cursor_weight(cursor.metadata.len())).sum();
-        if existing + being_created <= CURSORS_PER_CONSUMER as usize {
-            return Ok(place);
+            let next = log.cursors(topic, partition, &prefix, CURSORS_PER_CONSUMER, Consistency::Stale).await?;
+            let own = next.iter().filter(|(other, _)| other.starts_with(&prefix));
+            let existing: usize = own.map(|(_, cursor)| cursor_weight(cursor.metadata.len())).sum();
+            if existing + being_created <= CURSORS_PER_CONSUMER as usize {
+                return Ok(place);
+            }
+            if existing + growth > CURSORS_PER_CONSUMER as usize {
+                break;
+            }
+
+            // A cursor that is stored counts twice until its request has ended. So wait for those requests.
+            drop(place);
+            self.check_recent()?;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
 
         let what = "cursors of one consumer (256 bytes of metadata count as one more)";

@@ -58,7 +58,7 @@ async fn reader_changes_only_its_own_cursors(cluster: &Cluster) {
     }
     let client = &Client::builder().credentials(grant(cluster, "eve", "reader").await).connect().await.unwrap();
     let create = |number: u32| async move { client.commit_cursor("clicks", 0, &format!("eve/{number}"), 0, 0).await };
-    assert!(stream::iter(0..1000).map(create).buffer_unordered(100).all(async |created| created.is_ok()).await);
+    stream::iter(0..1000).map(create).buffer_unordered(100).for_each(async |created| drop(created.unwrap())).await;
     assert!(create(1000).await.unwrap_err().to_string().contains("cursors of one consumer"));
     create(0).await.expect("it exists");
 }
