@@ -13,7 +13,7 @@ use std::{
     collections::{BTreeMap, HashMap},
 };
 
-/// Entries of the first window of a partition. It is read whatever its size, so that each partition shows something.
+/// Entries of the first window of a partition. It is read even if it is large, so that each partition shows something.
 const FIRST_WINDOW: u64 = 4;
 /// Windows double up to this many entries.
 const MAX_WINDOW: u64 = 1024;

@@ -342,7 +342,7 @@ impl<'a> Steps<'a> {
         Ok(Some(window).filter(|window| window.bytes <= max_bytes))
     }
 
-    /// The last step that has answered the command of a step. It is in the same partition, whatever lies between the two.
+    /// The last step that has answered the command of a step. It is always in the same partition, so a gap in another one cannot hide it.
     pub(super) async fn answerer_of(&self, step: &Step) -> Result<Option<Step>, LogError> {
         let Some(command) = step.client_command() else { return Ok(None) };
         // A redrive or a discard replaces the answer of a command that has become a dead letter.
