@@ -54,8 +54,8 @@ impl Shared {
         let monitor = Arc::new(Monitor::new(guard.clone(), services.clone(), metrics));
 
         let refusals = services.registry.refusals.clone();
-        let shares =
-            Shares::new(usize::try_from(life.config.client_bytes).unwrap_or(usize::MAX), &life.config.log.limits);
+        let client_bytes = usize::try_from(life.config.client_bytes).unwrap_or(usize::MAX);
+        let shares = Shares::new(client_bytes, &life.config.log.limits, services.registry.pacer.clone());
         shares.memory().report_to(refusals.clone(), "memory for clients");
 
         Shared(Arc::new(Inner {

@@ -18,6 +18,7 @@ use crate::{
         start::ReadPage,
     },
     groups::{Groups, Mailbox},
+    security::access::Pacer,
     service::{AnyService, Decoder, Effect, EffectFunction, EffectFunctions, EffectResult, Job, Service, erase},
 };
 use bytes::Bytes;
@@ -66,6 +67,8 @@ pub struct Registry {
     /// Why this node refuses clients. Its ports record their causes here, too.
     pub(crate) refusals: Refusals,
     pub(crate) watchdog: Arc<Watchdog>,
+    /// Here because other nodes call it.
+    pub(crate) pacer: Pacer,
     /// Names of the services that this node runs.
     enabled: Arc<OnceLock<Vec<&'static str>>>,
     log: Arc<OnceLock<Log>>,
@@ -326,20 +329,22 @@ impl Registry {
     /// Handles a call from another node.
     async fn answer_call(self: Arc<Self>, call: Bytes) -> Result<Bytes, String> {
         let call = pb::ServiceCall::decode(call).map_err(|error| format!("invalid call: {error}"))?;
-        if let Some(service_call::What::Group(call)) = call.what {
-            let call = Message::decode(call).map_err(|error| format!("invalid call: {error}"))?;
-            let answer = self.group_mailbox.ask(call).await.map_err(|error| error.to_string())?;
-            return Ok(answer.encode_to_vec().into());
-        }
-
-        if let Some(service_call::What::Suspect(suspect)) = call.what {
-            self.watchdog.add(suspect);
-            return Ok(Bytes::new());
-        }
-
-        let service = call.service.clone();
-        let answer = self.execute(call).await;
-        Ok(fit_for_peer(&service, answer).encode_to_vec().into())
+        let answer = match call.what {
+            Some(service_call::What::Group(call)) => {
+                let call = Message::decode(call).map_err(|error| format!("invalid call: {error}"))?;
+                self.group_mailbox.ask(call).await.map_err(|error| error.to_string())?.encode_to_vec()
+            }
+            Some(service_call::What::Suspect(suspect)) => {
+                self.watchdog.add(suspect);
+                Vec::new()
+            }
+            Some(service_call::What::Backlogs(report)) => self.pacer.answer(&report).encode_to_vec(),
+            _ => {
+                let service = call.service.clone();
+                fit_for_peer(&service, self.execute(call).await).encode_to_vec()
+            }
+        };
+        Ok(answer.into())
     }
 
     /// Executes a call on this node.
@@ -356,9 +361,8 @@ impl Registry {
                 host.take_objection(call.partition, objection);
                 pb::ServiceAnswer::default()
             }
-            Some(service_call::What::Group(_) | service_call::What::Suspect(_)) | None => {
-                unavailable("the call is empty".into())
-            }
+            Some(service_call::What::Group(_) | service_call::What::Suspect(_) | service_call::What::Backlogs(_))
+            | None => unavailable("the call is empty".into()),
         }
     }
 

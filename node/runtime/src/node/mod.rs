@@ -542,9 +542,11 @@ impl Node {
         self.shared.services().start(&log);
         let groups = self.shared.registry().groups().expect("the registry has the log");
         let shared = self.shared.clone();
+        let opened = log.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = groups.run() => {}
+                () = shared.registry().pacer.report(&opened) => {}
                 () = shared.stopping() => {}
             }
         });

@@ -244,7 +244,7 @@ impl<T: HttpBody + Unpin> HttpBody for Metered<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::access::Shares;
+    use crate::security::access::{Pacer, Shares};
     use axum::body::to_bytes;
     use corduroy_log::Limits;
     use futures::{StreamExt as _, stream};
@@ -278,7 +278,7 @@ mod tests {
     async fn request_that_waits_for_a_turn_is_counted_and_kept_in_order() {
         // The frames of a request, and its memory: they themselves, or a full backlog and a window.
         for (frames, counted_mib) in [(1, 1), (20, 8)] {
-            let shares = Shares::new(100 * MIB, &Limits::default());
+            let shares = Shares::new(100 * MIB, &Limits::default(), Pacer::default());
             let busy = take_all_turns(&shares.of("eve")).await;
             let mut body = numbered_frames(frames);
             let turns = CallTurns::begin(shares.of("eve"), &mut body);
@@ -296,7 +296,7 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_request_without_memory_is_refused_as_busy() {
-        let shares = Shares::new(4 * MIB, &Limits::default());
+        let shares = Shares::new(4 * MIB, &Limits::default(), Pacer::default());
         let busy = take_all_turns(&shares.of("eve")).await;
         let mut body = numbered_frames(20);
         let turns = CallTurns::begin(shares.of("eve"), &mut body);
@@ -313,7 +313,7 @@ mod tests {
     #[tokio::test]
     async fn costly_message_pauses_its_stream_only_beside_other_names() {
         let second_is_ready = |is_alone: bool| {
-            let shares = Shares::new(MIB, &Limits::default());
+            let shares = Shares::new(MIB, &Limits::default(), Pacer::default());
             let eve = shares.of("eve");
             assert!(eve.in_turns(async {}).now_or_never().is_some());
             if !is_alone {

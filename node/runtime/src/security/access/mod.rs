@@ -8,7 +8,7 @@
 //!
 //! - The module `authentication` finds the sender of a request.
 //! - `lease`: whether this node may rely on its cluster map.
-//! - `pace`: how long a principal pauses after it has taken time from others.
+//! - `pace`: how long a principal pauses after it has taken time from others. `pacer` makes it wait, at all nodes.
 //! - `principal`: the sender of a request, and its rules.
 //! - `quota`: limits each principal's share of a common resource, such as memory.
 //! - `rules`: rights, rules and roles.
@@ -21,6 +21,7 @@
 //! **Invariant**: a request without a [`Principal`] is refused. It is never treated as an internal request of the node.
 mod lease;
 mod pace;
+mod pacer;
 mod principal;
 mod quota;
 mod rules;
@@ -29,6 +30,7 @@ mod window;
 
 pub use corduroy_tls::CLUSTER_KEY;
 pub(crate) use lease::AccessLease;
+pub(crate) use pacer::Pacer;
 pub(crate) use principal::check_new_name;
 pub use principal::{AccessDenied, Principal};
 pub use quota::QuotaPermit;

@@ -3,17 +3,34 @@
 //! A limit on what is in progress is not enough. One batch of 4 MiB, sent again and again, is always ahead of a client that sends
 //! one small append at a time. That client gets its throughput back only if the other one rests.
 //!
+//! All replicas write the records of a name, so it delays the clients of other nodes, too. Each node decides for its own clients:
+//!
+//! ```text
+//!   node of the heavy name                              node of the light name
+//!   Writers::report ────── each REPORT_INTERVAL ──────▶ Writers::answer
+//!                                                       Writers::finish charges a late write to the backlog
+//!   Writers::note_pauses ◀───────────────────────────── the pause that results
+//! ```
+//!
+//! A name that writes to several nodes gets the same pause at all of them, so they rest at the same time.
+//!
 //! **Invariant**: a name pays for the delay of others only with time in which it had a backlog, and only once, however many have
 //! waited. So it never pauses for longer than it had a backlog.
+use corduroy_proto::runtime as pb;
 use std::{
     collections::HashMap,
+    mem::take,
     time::{Duration, Instant},
 };
 
 /// A name runs this far into debt before it pauses. Timers are too coarse for shorter pauses.
 const SLACK: Duration = Duration::from_millis(10);
+/// The shortest pause of a write. The work of a name goes on for a while after its last answer, so shorter ones would help little.
+const MIN_WRITE_PAUSE: Duration = Duration::from_millis(50);
 /// The longest pause of a write. It is well below the timeouts of writes.
-const MAX_WRITE_PAUSE: Duration = Duration::from_millis(500);
+pub(super) const MAX_WRITE_PAUSE: Duration = Duration::from_millis(500);
+/// How often a node reports its backlogs.
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// A write counts as at least this many bytes of load.
 const MIN_WRITE_LOAD: usize = 4 << 10;
 /// A name with this many bytes of load has a *backlog*.
@@ -54,7 +71,7 @@ pub(super) struct Flight {
     began: Instant,
 }
 
-/// The writes of all names at one node. A name with a backlog pauses for as long as it has made lighter names wait.
+/// The writes of all names at one node, and the backlogs at all nodes. A name with a backlog pauses for as long as it has made lighter names wait.
 #[derive(Debug, Default)]
 pub(super) struct Writers {
     /// By the hash of the name.
@@ -72,24 +89,38 @@ struct Writer {
     usual: [Duration; 3],
 }
 
+/// The backlog of one name, at this node or at others.
 #[derive(Debug)]
 struct Backlog {
-    /// The highest load since it last began.
+    /// The highest load at one node since it last began.
     peak: usize,
-    /// When it ended. `None`: it lasts.
-    ended: Option<Instant>,
-    /// The time that it has lasted until `counted_until`, less the delays that the name has paid for.
+    /// While it lasts at this node: until when that time is counted.
+    here: Option<Instant>,
+    /// When it has last ended at this node.
+    ended_here: Option<Instant>,
+    /// The time that it has lasted at this node since the last report.
+    unreported: Duration,
+    /// Until when it may last at other nodes, by their reports.
+    reported_until: Instant,
+    /// The time that it has lasted at any node until `counted_until`, less the delays that the name has paid for.
     unpaid: Duration,
     counted_until: Instant,
-    /// The end of the last delay that the name has paid for.
+    /// Delays that wait for the next report, because they exceed `unpaid`.
+    owed: Duration,
+    /// The end of the last delay that the name was charged for.
     charged_until: Instant,
+    /// What the name owes the clients of this node.
     debt: Debt,
+    /// For the clients of this node, or of another one.
+    paused_until: Instant,
 }
 
 impl Writers {
     /// How long the next write of a name must wait.
     pub(super) fn pause(&self, name_hash: u64, now: Instant) -> Duration {
-        self.backlogs.get(&name_hash).map_or(Duration::ZERO, |backlog| backlog.debt.pause(now))
+        self.backlogs
+            .get(&name_hash)
+            .map_or(Duration::ZERO, |backlog| backlog.paused_until.saturating_duration_since(now))
     }
 
     /// Notes that a write goes to its queue. `lane`: writes of one lane have similar latencies.
@@ -99,7 +130,9 @@ impl Writers {
         writer.load += load;
 
         if writer.load >= BACKLOG {
-            self.backlogs.entry(name_hash).or_insert_with(|| Backlog::new(now)).grow(writer.load, now);
+            let backlog = self.backlogs.entry(name_hash).or_insert_with(|| Backlog::new(now));
+            backlog.grow(writer.load, now);
+            backlog.here.get_or_insert(now);
         }
         Flight { name_hash, lane, load, began: now }
     }
@@ -109,10 +142,14 @@ impl Writers {
         let Some(writer) = self.writers.get_mut(&name_hash) else { return };
         let usual = &mut writer.usual[lane];
 
+        // The last write of a large batch is not a light one.
+        let own_backlog = self.backlogs.get(&name_hash).filter(|backlog| backlog.end(now) > began);
+        let own_load = own_backlog.map_or(0, |backlog| backlog.peak).max(writer.load);
+
         let late_since = began + usual.mul_f64(LATE);
         let mut is_undisturbed = true;
-        for (other, backlog) in &mut self.backlogs {
-            if *other != name_hash && backlog.peak >= 2 * writer.load && backlog.ended.is_none_or(|end| end > began) {
+        for backlog in self.backlogs.values_mut() {
+            if backlog.peak >= 2 * own_load && backlog.end(now) > began {
                 backlog.charge(late_since, now);
                 is_undisturbed = false;
             }
@@ -125,11 +162,57 @@ impl Writers {
 
         writer.load -= load;
         if writer.load < BACKLOG
-            && let Some(backlog) = self.backlogs.get_mut(&name_hash)
+            && let Some(backlog) = self.backlogs.get_mut(&name_hash).filter(|backlog| backlog.here.is_some())
         {
-            backlog.end(now);
+            backlog.count_here(now);
+            backlog.here = None;
+            backlog.ended_here = Some(now);
         }
-        self.backlogs.retain(|_, backlog| backlog.ended.is_none_or(|end| now < end + 2 * MAX_WRITE_PAUSE));
+        self.forget_backlogs(now);
+    }
+
+    /// The next report to the other nodes. It has backlogs that have just ended, too, because they may still be charged.
+    pub(super) fn report(&mut self, now: Instant) -> pb::Backlogs {
+        let backlogs = self.backlogs.iter_mut().filter_map(|(&name_hash, backlog)| {
+            backlog.count_here(now);
+            let ended = now.saturating_duration_since(backlog.here.or(backlog.ended_here)?);
+            (ended < MAX_WRITE_PAUSE).then(|| pb::Backlog {
+                name_hash,
+                peak: backlog.peak as u64,
+                lasted_micros: take(&mut backlog.unreported).as_micros() as u32,
+                ended_micros: ended.as_micros() as u32,
+            })
+        });
+        pb::Backlogs { backlogs: backlogs.collect() }
+    }
+
+    /// Takes the report of another node, and returns the pauses that its names owe the clients of this one.
+    pub(super) fn answer(&mut self, report: &pb::Backlogs, now: Instant) -> pb::Pauses {
+        self.forget_backlogs(now);
+
+        let pauses = report.backlogs.iter().filter_map(|reported| {
+            let backlog = self.backlogs.entry(reported.name_hash).or_insert_with(|| Backlog::new(now));
+            backlog.note_report(reported, now);
+
+            // Not a pause that this node has only heard of. Each way between the nodes would add to it, so it might never end.
+            let pause = backlog.debt.paid_at.min(backlog.paused_until).saturating_duration_since(now);
+            (!pause.is_zero()).then_some(pb::Pause { name_hash: reported.name_hash, micros: pause.as_micros() as u32 })
+        });
+        pb::Pauses { pauses: pauses.collect() }
+    }
+
+    /// Takes the answer to a report.
+    pub(super) fn note_pauses(&mut self, answer: &pb::Pauses, now: Instant) {
+        for pb::Pause { name_hash, micros } in &answer.pauses {
+            if let Some(backlog) = self.backlogs.get_mut(name_hash) {
+                let pause = MAX_WRITE_PAUSE.min(Duration::from_micros((*micros).into()));
+                backlog.paused_until = backlog.paused_until.max(now + pause);
+            }
+        }
+    }
+
+    fn forget_backlogs(&mut self, now: Instant) {
+        self.backlogs.retain(|_, backlog| now < backlog.end(now) + 2 * MAX_WRITE_PAUSE);
     }
 
     /// Forgets a name, unless it has writes in flight.
@@ -148,47 +231,88 @@ fn next_usual(usual: Duration, latency: Duration) -> Duration {
 
 impl Backlog {
     fn new(now: Instant) -> Self {
+        // The first report tells of the time before it.
+        let before = now.checked_sub(REPORT_INTERVAL).unwrap_or(now);
         Backlog {
             peak: 0,
-            ended: None,
+            here: None,
+            ended_here: None,
+            unreported: Duration::ZERO,
+            reported_until: before,
             unpaid: Duration::ZERO,
-            counted_until: now,
+            counted_until: before,
+            owed: Duration::ZERO,
             charged_until: now,
-            debt: Debt::none(now),
+            debt: Debt::none(before),
+            paused_until: now,
         }
     }
 
+    /// When it has ended at all nodes. `now` while it lasts.
+    fn end(&self, now: Instant) -> Instant {
+        let end = self.ended_here.map_or(self.reported_until, |ended| ended.max(self.reported_until));
+        if self.here.is_some() { now } else { end.min(now) }
+    }
+
+    /// Notes that one node has this load.
     fn grow(&mut self, load: usize, now: Instant) {
-        self.count_time(now);
-        self.peak = if self.ended.take().is_some() { load } else { self.peak.max(load) };
+        self.peak = if self.end(now) < now { load } else { self.peak.max(load) };
     }
 
-    fn end(&mut self, now: Instant) {
-        self.count_time(now);
-        self.ended.get_or_insert(now);
+    fn count_here(&mut self, now: Instant) {
+        let Some(since) = self.here else { return };
+        let lasted = now.saturating_duration_since(since);
+        self.here = Some(now);
+        self.unreported = MAX_WRITE_PAUSE.min(self.unreported + lasted);
+        self.count(lasted, now);
     }
 
-    fn count_time(&mut self, now: Instant) {
-        if self.ended.is_none() {
-            self.unpaid = MAX_WRITE_PAUSE.min(self.unpaid + now.saturating_duration_since(self.counted_until));
+    /// Notes that it has lasted this long at one node. Time in which it has lasted at several nodes counts once.
+    fn count(&mut self, lasted: Duration, end: Instant) {
+        let uncounted = end.saturating_duration_since(self.counted_until);
+        self.unpaid = MAX_WRITE_PAUSE.min(self.unpaid + lasted.min(uncounted));
+        self.counted_until = self.counted_until.max(end);
+    }
+
+    fn note_report(&mut self, reported: &pb::Backlog, now: Instant) {
+        let lasted = Duration::from_micros(reported.lasted_micros.into());
+        if lasted.is_zero() {
+            return;
         }
-        self.counted_until = now;
+
+        self.grow(reported.peak as usize, now);
+        let end = now.checked_sub(Duration::from_micros(reported.ended_micros.into())).unwrap_or(now);
+        self.count(lasted, end);
+        // A name without a pause will soon have its next backlog. The next report may be late.
+        self.reported_until = if end < now && now < self.paused_until { end } else { now + 2 * REPORT_INTERVAL };
+
+        let owed = take(&mut self.owed);
+        self.pay(owed, now);
     }
 
     /// Charges for a write of another name that was late from `late_since` until now.
     fn charge(&mut self, late_since: Instant, now: Instant) {
-        self.count_time(now);
-        let measured = now.saturating_duration_since(late_since.max(self.charged_until));
-        let delay = self.unpaid.min(measured * DELAY_FACTOR);
-        if delay.is_zero() {
-            return;
+        self.count_here(now);
+        let delay = now.saturating_duration_since(late_since.max(self.charged_until)) * DELAY_FACTOR;
+        if !delay.is_zero() {
+            self.charged_until = now;
+            let paid = self.pay(delay, now);
+            self.owed = REPORT_INTERVAL.min(self.owed + (delay - paid));
         }
+    }
 
-        self.unpaid -= delay;
-        self.charged_until = now;
-        // Twice, because the time of the delay itself pays for one half.
-        self.debt.add(now - delay, 2 * delay);
+    /// Turns as much of a delay into debt as the backlog can have caused, and returns that part.
+    fn pay(&mut self, delay: Duration, now: Instant) -> Duration {
+        let paid = self.unpaid.min(delay);
+        // Twice, because the time of the backlog itself pays for one half.
+        self.debt.add(self.counted_until - self.unpaid, 2 * paid);
+        self.unpaid -= paid;
+
         self.debt.paid_at = self.debt.paid_at.min(now + MAX_WRITE_PAUSE);
+        if now < self.paused_until || self.debt.paid_at >= now + MIN_WRITE_PAUSE {
+            self.paused_until = self.paused_until.max(self.debt.paid_at);
+        }
+        paid
     }
 }
 

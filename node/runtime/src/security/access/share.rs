@@ -7,7 +7,7 @@
 //! | threads of the runtime | half of them, or all while no other client is active | it waits for a turn |
 //! | processor time | [`PROCESSOR_SHARE`] of it, while other clients are active | it pauses |
 //! | appends, changes of cursors and commands in flight | a [window](super::window) | it waits for a place |
-//! | time in which its writes delay lighter names | half | it [pauses](super::pace) |
+//! | time in which its writes delay lighter names, at any node | half | it [pauses](super::pace) |
 //! | reads of records | [`READS`] at once | it waits for a slot |
 //! | other queries | [`QUERIES`] at once, of which one searches whole logs | it waits for a slot |
 //!
@@ -18,8 +18,8 @@
 //! **Invariant**: a future that waits for a turn or holds a slot is polled whenever it is woken. Otherwise one slow client would
 //! stop the other clients with its name.
 use super::{
-    NotSignedIn, Quota, QuotaPermit,
-    pace::{Debt, Writers},
+    NotSignedIn, Pacer, Quota, QuotaPermit,
+    pace::Debt,
     window::{WindowSizes, Windows, Write, WritePermit},
 };
 use corduroy_log::{Limits, LogError, world::real::ClientConnection};
@@ -77,7 +77,7 @@ pub(crate) struct Shares {
     threads: usize,
     activity: Arc<Activity>,
     windows: WindowSizes,
-    writers: Arc<Mutex<Writers>>,
+    pacer: Pacer,
     by_name: Mutex<HashMap<Arc<str>, Share>>,
 }
 
@@ -157,7 +157,7 @@ pub struct Slot {
 
 impl Shares {
     /// `memory`: bytes for all names together.
-    pub(crate) fn new(memory: usize, limits: &Limits) -> Self {
+    pub(crate) fn new(memory: usize, limits: &Limits, pacer: Pacer) -> Self {
         let threads = available_parallelism().map_or(1, usize::from);
         Shares {
             memory: Quota::new(memory),
@@ -165,7 +165,7 @@ impl Shares {
             threads,
             activity: Arc::new(Activity::new()),
             windows: WindowSizes::new(limits),
-            writers: Arc::default(),
+            pacer,
             by_name: Mutex::default(),
         }
     }
@@ -205,7 +205,7 @@ impl Shares {
             reads: Arc::new(Semaphore::new(factor * READS)),
             queries: Arc::new(Semaphore::new(factor * QUERIES)),
             searches: Arc::new(Semaphore::new(factor)),
-            windows: Windows::new(name_hash, self.writers.clone(), self.windows),
+            windows: Windows::new(name_hash, self.pacer.clone(), self.windows),
         }));
         by_name.insert(name.into(), share.clone());
         share
@@ -418,7 +418,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     fn with_one_thread() -> Shares {
-        Shares { threads: 1, ..Shares::new(1 << 20, &Limits::default()) }
+        Shares { threads: 1, ..Shares::new(1 << 20, &Limits::default(), Pacer::default()) }
     }
 
     #[tokio::test]

@@ -9,14 +9,14 @@
 //! once by cancelling its request, because the write would stay in its queue.
 use super::{
     Share,
-    pace::{Flight, Writers},
+    pacer::{PacedWrite, Pacer},
 };
 use corduroy_log::{Ack, AppendOptions, Limits, LogError, NewRecord, Partition, Scope};
 use std::{
     collections::HashMap,
     hash::BuildHasher as _,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::{
     runtime::Handle,
@@ -96,8 +96,7 @@ impl WindowSizes {
 #[derive(Debug)]
 pub(super) struct Windows {
     name_hash: u64,
-    /// Those of all names.
-    writers: Arc<Mutex<Writers>>,
+    pacer: Pacer,
     sizes: WindowSizes,
     /// By lane.
     of_node: [Arc<Semaphore>; 3],
@@ -106,9 +105,9 @@ pub(super) struct Windows {
 }
 
 impl Windows {
-    pub(super) fn new(name_hash: u64, writers: Arc<Mutex<Writers>>, sizes: WindowSizes) -> Self {
+    pub(super) fn new(name_hash: u64, pacer: Pacer, sizes: WindowSizes) -> Self {
         let of_node = [(); 3].map(|()| Arc::new(Semaphore::new(sizes.node)));
-        Windows { name_hash, writers, sizes, of_node, of_partitions: Mutex::default() }
+        Windows { name_hash, pacer, sizes, of_node, of_partitions: Mutex::default() }
     }
 
     /// Waits for a place. Writes get their places in the order of these calls. `owner`: the share that has these windows.
@@ -123,15 +122,8 @@ impl Windows {
         let permits = async {
             let partition = take(self.of_partition(write), self.sizes.partition, bytes, most).await;
             let node = take(self.of_node[write.kind.lane()].clone(), self.sizes.node, bytes, NODE_FACTOR * most).await;
-
-            // Only once, so that a name cannot starve.
-            let pause = lock(&self.writers).pause(self.name_hash, Instant::now());
-            if !pause.is_zero() {
-                sleep(pause).await;
-            }
-
-            let flight = lock(&self.writers).begin(self.name_hash, write.kind.lane(), bytes, Instant::now());
-            Permits { _partition: partition, _node: node, flight, writers: self.writers.clone(), _owner: owner.clone() }
+            let paced = self.pacer.begin(self.name_hash, write.kind.lane(), bytes).await;
+            Permits { _paced: paced, _partition: partition, _node: node, _owner: owner.clone() }
         };
 
         let permits = tokio::time::timeout(timeout, permits).await.map_err(|_| self.busy(write))?;
@@ -170,7 +162,7 @@ impl Windows {
 
 impl Drop for Windows {
     fn drop(&mut self) {
-        lock(&self.writers).forget(self.name_hash);
+        self.pacer.forget(self.name_hash);
     }
 }
 
@@ -186,18 +178,12 @@ async fn take(window: Arc<Semaphore>, size: usize, bytes: usize, most: usize) ->
 
 #[derive(Debug)]
 struct Permits {
+    /// Dropped first: the next write must see the pause that this one has caused.
+    _paced: PacedWrite,
     _partition: OwnedSemaphorePermit,
     _node: OwnedSemaphorePermit,
-    flight: Flight,
-    writers: Arc<Mutex<Writers>>,
     /// A share that nobody refers to is forgotten, with its windows.
     _owner: Share,
-}
-
-impl Drop for Permits {
-    fn drop(&mut self) {
-        lock(&self.writers).finish(self.flight, Instant::now());
-    }
 }
 
 /// The place of one write in the windows of its sender. The default is for clients without a name, who have no windows.
@@ -259,7 +245,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     fn shares() -> Shares {
-        Shares::new(MIB, &Limits::default())
+        Shares::new(MIB, &Limits::default(), Pacer::default())
     }
 
     fn write(kind: WriteKind, partition: u32, bytes: usize) -> Write<'static> {

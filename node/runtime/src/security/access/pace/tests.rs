@@ -1,4 +1,4 @@
-//! Clients write to a model of a disk. It syncs all that waits together, in a millisecond and 5 ms for each MiB.
+//! Clients of three nodes write to a model of one replicated disk. It syncs all that waits together, in a millisecond and 5 ms for each MiB.
 use super::*;
 
 const MIB: usize = 1 << 20;
@@ -11,34 +11,54 @@ struct Client {
     writes: usize,
     /// Its own pause after their answers.
     interval: Duration,
+    name_hash: u64,
+    node: usize,
 }
 
-const SEQUENTIAL: Client = Client { bytes: 100, writes: 1, interval: Duration::ZERO };
-const BULK: Client = Client { bytes: 4 * MIB, writes: 1, interval: Duration::ZERO };
+const SEQUENTIAL: Client = Client { bytes: 100, writes: 1, interval: Duration::ZERO, name_hash: 1, node: 0 };
+const BULK: Client = Client { bytes: 4 * MIB, name_hash: 2, ..SEQUENTIAL };
+
+/// Each node reports to the others, and takes their answers.
+fn exchange_reports(nodes: &mut [Writers; 3], now: Instant) {
+    for from in 0..3 {
+        let report = nodes[from].report(now);
+        for to in (0..3).filter(|to| *to != from) {
+            let pauses = nodes[to].answer(&report, now);
+            nodes[from].note_pauses(&pauses, now);
+        }
+    }
+}
 
 /// The writes of each client in ten seconds.
 fn run(clients: &[Client]) -> Vec<f64> {
     let began = Instant::now();
     let mut now = began;
-    let mut writers = Writers::default();
+    let mut next_report = began + REPORT_INTERVAL;
+    let mut nodes: [Writers; 3] = Default::default();
     let mut written = vec![0.0; clients.len()];
     let mut next = vec![now; clients.len()];
 
     while now < began + Duration::from_secs(10) {
+        let is_paused = |client: &Client| !nodes[client.node].pause(client.name_hash, now).is_zero();
+        let writing = Vec::from_iter((0..clients.len()).filter(|&i| next[i] <= now && !is_paused(&clients[i])));
+
         let mut flights = Vec::new();
-        let mut bytes = 0;
-        let may_write = |name: &usize| next[*name] <= now && writers.pause(*name as u64, now).is_zero();
-        let writing = Vec::from_iter((0..clients.len()).filter(may_write));
-        for &name in &writing {
-            flights.extend((0..clients[name].writes).map(|_| writers.begin(name as u64, 0, clients[name].bytes, now)));
-            bytes += clients[name].writes * clients[name].bytes;
+        let mut total = 0;
+        for Client { bytes, writes, name_hash, node, .. } in writing.iter().map(|&i| clients[i]) {
+            flights.extend((0..writes).map(|_| (node, nodes[node].begin(name_hash, 0, bytes, now))));
+            total += writes * bytes;
         }
 
-        now += MILLISECOND + MILLISECOND.mul_f64(5.0 * bytes as f64 / MIB as f64);
-        flights.into_iter().for_each(|flight| writers.finish(flight, now));
-        for name in writing {
-            written[name] += clients[name].writes as f64;
-            next[name] = now + clients[name].interval;
+        now += MILLISECOND + MILLISECOND.mul_f64(5.0 * total as f64 / MIB as f64);
+        while next_report < now {
+            exchange_reports(&mut nodes, next_report);
+            next_report += REPORT_INTERVAL;
+        }
+
+        flights.into_iter().for_each(|(node, flight)| nodes[node].finish(flight, now));
+        for i in writing {
+            written[i] += clients[i].writes as f64;
+            next[i] = now + clients[i].interval;
         }
     }
     written
@@ -47,7 +67,7 @@ fn run(clients: &[Client]) -> Vec<f64> {
 /// What each of two clients keeps of the throughput that it has alone.
 fn kept(clients: [Client; 2]) -> [f64; 2] {
     let together = run(&clients);
-    [0, 1].map(|name| together[name] / run(&clients[name..=name])[0])
+    [0, 1].map(|i| together[i] / run(&clients[i..=i])[0])
 }
 
 #[test]
@@ -58,11 +78,38 @@ fn light_and_heavy_writer_both_keep_about_half() {
 
     for light in [SEQUENTIAL, concurrent] {
         for heavy in [BULK, many_batches, many_records] {
-            for kept in [kept([light, heavy]), kept([heavy, light])] {
+            for kept in [kept([light, heavy]), kept([heavy, light]), kept([light, Client { node: 1, ..heavy }])] {
                 assert!(kept.iter().all(|share| *share > 0.46), "{kept:?} beside {} writes", heavy.writes);
             }
         }
     }
+}
+
+#[test]
+fn name_that_writes_to_all_nodes_pauses_at_all_of_them() {
+    let [first, second, third] = [0, 1, 2].map(|node| Client { node, ..BULK });
+    let kept = run(&[SEQUENTIAL, first, second, third])[0] / run(&[SEQUENTIAL])[0];
+    assert!(kept > 0.46, "{kept}");
+}
+
+#[test]
+fn light_writers_at_several_nodes_share_one_pause() {
+    let [first, second] = [1, 2].map(|node| Client { node, ..SEQUENTIAL });
+    let kept = run(&[BULK, first, second])[0] / run(&[BULK])[0];
+    assert!(kept > 0.46, "{kept}");
+}
+
+#[test]
+fn backlog_of_a_node_that_falls_silent_is_forgotten() {
+    let now = Instant::now();
+    let mut nodes: [Writers; 3] = Default::default();
+    nodes[0].begin(2, 0, MIB, now);
+    exchange_reports(&mut nodes, now + REPORT_INTERVAL);
+
+    let flight = nodes[1].begin(1, 0, 100, now + REPORT_INTERVAL);
+    let later = now + 3 * MAX_WRITE_PAUSE;
+    nodes[1].finish(flight, later);
+    assert!(nodes[1].backlogs.is_empty());
 }
 
 #[test]
@@ -74,8 +121,12 @@ fn occasional_write_costs_a_heavy_writer_little() {
 
 #[test]
 fn equal_writers_never_pause() {
-    let [one, other] = kept([BULK, BULK]);
-    assert!(one > 0.5 && other > 0.5, "{one}, {other}");
+    for client in [BULK, Client { bytes: 2000, writes: 2048, ..BULK }] {
+        for node in [0, 1] {
+            let [one, other] = kept([client, Client { name_hash: 3, node, ..client }]);
+            assert!(one > 0.5 && other > 0.5, "{one}, {other}");
+        }
+    }
 }
 
 #[test]
@@ -85,9 +136,9 @@ fn write_that_hangs_is_charged_only_for_the_time_of_the_backlog() {
     let mut writers = Writers::default();
 
     let hanging = Vec::from_iter((0..10).map(|_| writers.begin(1, 0, 100, at(0))));
-    let heavy = writers.begin(2, 0, MIB, at(0));
-    writers.finish(heavy, at(50));
+    let heavy = writers.begin(2, 0, MIB, at(320));
+    writers.finish(heavy, at(400));
     hanging.into_iter().for_each(|flight| writers.finish(flight, at(400)));
 
-    assert_eq!(writers.pause(2, at(400)), 50 * MILLISECOND - SLACK);
+    assert_eq!(writers.pause(2, at(400)), 80 * MILLISECOND);
 }

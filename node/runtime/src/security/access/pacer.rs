@@ -1,0 +1,89 @@
+//! Runs the decisions of [`pace`](super::pace): makes writes wait, and exchanges reports with the other nodes.
+//!
+//! A node sends reports only while one of its clients has a backlog. A report that is lost is not repeated: the next one replaces it.
+use super::pace::{Flight, MAX_WRITE_PAUSE, REPORT_INTERVAL, Writers};
+use corduroy_log::{Log, NodeId};
+use corduroy_proto::runtime::{self as pb, service_call};
+use prost::Message as _;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Instant,
+};
+use tokio::{sync::Notify, time::sleep};
+
+/// The writes of all names at one node. Clones refer to the same state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pacer(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    writers: Mutex<Writers>,
+    /// Notified by each write, so that an idle node needs no timer.
+    written: Notify,
+}
+
+/// A write that has no answer yet. It counts as answered when this is dropped.
+#[derive(Debug)]
+pub(super) struct PacedWrite {
+    pacer: Pacer,
+    flight: Flight,
+}
+
+impl Pacer {
+    /// Waits while the name must pause, and then counts its write. It waits only once, so that a name cannot starve.
+    pub(super) async fn begin(&self, name_hash: u64, lane: usize, bytes: usize) -> PacedWrite {
+        let pause = self.writers().pause(name_hash, Instant::now());
+        if !pause.is_zero() {
+            sleep(pause).await;
+        }
+
+        let flight = self.writers().begin(name_hash, lane, bytes, Instant::now());
+        self.0.written.notify_one();
+        PacedWrite { pacer: self.clone(), flight }
+    }
+
+    /// See [`Writers::forget`].
+    pub(super) fn forget(&self, name_hash: u64) {
+        self.writers().forget(name_hash);
+    }
+
+    /// Answers the report of another node.
+    pub(crate) fn answer(&self, report: &pb::Backlogs) -> pb::Pauses {
+        self.writers().answer(report, Instant::now())
+    }
+
+    /// Reports backlogs to all other nodes, until the future is dropped.
+    pub(crate) async fn report(&self, log: &Log) {
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            let report = self.writers().report(Instant::now());
+            if report.backlogs.is_empty() {
+                self.0.written.notified().await;
+                continue;
+            }
+
+            // A task for each call, so that a slow node does not delay the next report.
+            for node in log.members().into_iter().map(|member| member.address.id).filter(|node| *node != log.node()) {
+                tokio::spawn(self.clone().report_to(log.clone(), node, report.clone()));
+            }
+        }
+    }
+
+    async fn report_to(self, log: Log, node: NodeId, report: pb::Backlogs) {
+        let call = pb::ServiceCall { what: Some(service_call::What::Backlogs(report)), ..pb::ServiceCall::default() };
+        let answer = log.call(node, call.encode_to_vec().into(), MAX_WRITE_PAUSE).await;
+        if let Ok(Ok(pauses)) = answer.map(pb::Pauses::decode) {
+            self.writers().note_pauses(&pauses, Instant::now());
+        }
+    }
+
+    fn writers(&self) -> MutexGuard<'_, Writers> {
+        self.0.writers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for PacedWrite {
+    fn drop(&mut self) {
+        self.pacer.writers().finish(self.flight, Instant::now());
+    }
+}
