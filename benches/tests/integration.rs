@@ -139,7 +139,7 @@ fn checkout_benchmark_conserves_money_and_stock() {
     }
 }
 
-/// Six of them run only at night.
+/// Seven of them run only at night.
 #[test]
 fn every_other_benchmark_prints_its_measurements() {
     let latency = bench(&["latency", "--seconds", "1", "--rate", "100"]);
@@ -175,6 +175,8 @@ fn every_other_benchmark_prints_its_measurements() {
     assert!(growth["rows"][1]["recordsPerSecond"].as_u64() > Some(0), "{growth}");
     let idle = bench(&["idle", "--partitions", "2", "--seconds", "1"]);
     assert_eq!(idle["partitions"], 2, "{idle}");
+    let shares = bench(&["shares", "--nodes", "1", "--load", "large-appends", "--seconds", "0.1"]);
+    assert_eq!(shares["rows"][0]["load"], "large-appends", "{shares}");
 }
 
 /// The process ids of nodes with a data directory below this one, by their command lines.

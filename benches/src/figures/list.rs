@@ -131,6 +131,13 @@ pub const FIGURES: &[Figure] = &[
         summarize: cursors,
     },
     Figure {
+        name: "shares",
+        description: "beside the worst load of another name: the part of its throughput that a client keeps, with one append in flight; with 32; largest growth of a node",
+        arguments: "shares",
+        on_front_page: false,
+        summarize: shares,
+    },
+    Figure {
         name: "failover",
         description: "leader killed: longest gap without acknowledgements, and time until another node leads",
         arguments: "failover --rounds 9",
@@ -248,6 +255,20 @@ fn cursors(result: &Value) -> Option<String> {
     let rows = result["rows"].as_array()?;
     let row = |row: &Value| Some(format!("{} us", short(number(&row["nodeMicrosPerCommit"])?)));
     Some([rows.first()?, rows.last()?].map(row).into_iter().collect::<Option<Vec<_>>>()?.join("; "))
+}
+
+fn shares(result: &Value) -> Option<String> {
+    let rows = result["rows"].as_array()?;
+    let column = |pointer: &str| {
+        let cells = rows.iter().map(|row| Some((number(row.pointer(pointer)?)?, row["load"].as_str()?)));
+        let mut cells = cells.collect::<Option<Vec<_>>>()?;
+        cells.sort_by(|one, other| one.0.total_cmp(&other.0));
+        Some(cells)
+    };
+
+    let lowest = |pointer: &str| column(pointer)?.first().map(|(kept, load)| format!("{kept:.2} ({load})"));
+    let growth = column("/growthMb")?.last().map(|(megabytes, load)| format!("{megabytes:.0} MB ({load})"))?;
+    Some(format!("{}; {}; {growth}", lowest("/sequential/kept")?, lowest("/concurrent/kept")?))
 }
 
 fn failover(result: &Value) -> Option<String> {

@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 use std::time::Instant;
 use tokio::task::JoinSet;
 
+/// Name of the service, and of its topic.
+pub(super) const SERVICE: &str = Counter::NAME;
 const NODES: u64 = 3;
 /// Timeout of a request, including retries.
 const TIMEOUT: Duration = Duration::from_secs(60);

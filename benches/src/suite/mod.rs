@@ -26,6 +26,7 @@ mod commands;
 mod cursors;
 mod latency;
 mod read;
+mod shares;
 
 mod failover;
 mod members;
@@ -75,6 +76,7 @@ Examples:
   corduroy-bench failover --rounds 5
   corduroy-bench commands                             the smallest service, over HTTP and in process
   corduroy-bench checkout                             checkouts in the demo shop, over HTTP
+  corduroy-bench shares --load commits                what the load of one name costs another one
 
 The temporary directory is created in the current one. Use --data to measure another disk. Results from a tmpfs are \
 meaningless, because a sync costs nothing there."
@@ -101,6 +103,7 @@ enum Bench {
     Idle(idle::Args),
     Commands(commands::Args),
     Checkout(checkout::Args),
+    Shares(shares::Args),
     Figures(figures::command::Args),
     Plot(plot::command::Args),
 }
@@ -170,6 +173,11 @@ fn run(args: Args) -> Result<(), Failure> {
         }
         Bench::Checkout(args) => {
             measure("checkout", &args.data_args.clone(), format, async |runner| checkout::measure(&args, runner).await)
+        }
+        Bench::Shares(args) => {
+            // Without a cluster key, clients have no names.
+            let data_args = DataArgs { secure: true, ..args.data_args.clone() };
+            measure("shares", &data_args, format, async |runner| shares::measure(&args, runner).await)
         }
         Bench::Growth(args) => {
             measure("growth", &args.data_args.clone(), format, async |runner| growth::measure(&args, runner).await)
