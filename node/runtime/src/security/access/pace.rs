@@ -15,7 +15,7 @@
 //! A name that writes to several nodes gets the same pause at all of them, so they rest at the same time.
 //!
 //! **Invariant**: a name pays for the delay of others only with time in which it had a backlog, and only once, however many have
-//! waited. So it never pauses for longer than it had a backlog.
+//! waited. So it never pauses for longer than [`PAUSE_FACTOR`] times its backlog.
 use corduroy_proto::runtime as pb;
 use std::{
     collections::HashMap,
@@ -39,6 +39,8 @@ const BACKLOG: usize = 16 * MIN_WRITE_LOAD;
 const LATE: f64 = 1.2;
 /// A late write has also waited for a thread before its queue and after it, which nobody measures. So its delay counts this many times.
 const DELAY_FACTOR: u32 = 2;
+/// A pause lasts this many times the delay. It is more than once, because a write takes time before its queue and after its answer, too.
+const PAUSE_FACTOR: f64 = 1.4;
 
 /// The time that a name owes. It passes by itself, as in a leaky bucket.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +73,7 @@ pub(super) struct Flight {
     began: Instant,
 }
 
-/// The writes of all names at one node, and the backlogs at all nodes. A name with a backlog pauses for as long as it has made lighter names wait.
+/// The writes of all names at one node, and the backlogs at all nodes. A name pauses after its backlog has made lighter names wait.
 #[derive(Debug, Default)]
 pub(super) struct Writers {
     /// By the hash of the name.
@@ -304,8 +306,8 @@ impl Backlog {
     /// Turns as much of a delay into debt as the backlog can have caused, and returns that part.
     fn pay(&mut self, delay: Duration, now: Instant) -> Duration {
         let paid = self.unpaid.min(delay);
-        // Twice, because the time of the backlog itself pays for one half.
-        self.debt.add(self.counted_until - self.unpaid, 2 * paid);
+        // The debt begins with the backlog, whose own time passes before the pause.
+        self.debt.add(self.counted_until - self.unpaid, paid + paid.mul_f64(PAUSE_FACTOR));
         self.unpaid -= paid;
 
         self.debt.paid_at = self.debt.paid_at.min(now + MAX_WRITE_PAUSE);

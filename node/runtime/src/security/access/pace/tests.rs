@@ -71,15 +71,16 @@ fn kept(clients: [Client; 2]) -> [f64; 2] {
 }
 
 #[test]
-fn light_and_heavy_writer_both_keep_about_half() {
+fn light_writer_keeps_half_and_heavy_one_two_fifths() {
     let concurrent = Client { writes: 32, ..SEQUENTIAL };
     let many_batches = Client { writes: 8, ..BULK };
     let many_records = Client { bytes: 2000, writes: 2048, ..BULK };
 
     for light in [SEQUENTIAL, concurrent] {
         for heavy in [BULK, many_batches, many_records] {
-            for kept in [kept([light, heavy]), kept([heavy, light]), kept([light, Client { node: 1, ..heavy }])] {
-                assert!(kept.iter().all(|share| *share > 0.46), "{kept:?} beside {} writes", heavy.writes);
+            for node in [0, 1] {
+                let [of_light, of_heavy] = kept([light, Client { node, ..heavy }]);
+                assert!(of_light > 0.5 && of_heavy > 0.4, "{of_light}, {of_heavy} with {} writes", heavy.writes);
             }
         }
     }
@@ -89,14 +90,14 @@ fn light_and_heavy_writer_both_keep_about_half() {
 fn name_that_writes_to_all_nodes_pauses_at_all_of_them() {
     let [first, second, third] = [0, 1, 2].map(|node| Client { node, ..BULK });
     let kept = run(&[SEQUENTIAL, first, second, third])[0] / run(&[SEQUENTIAL])[0];
-    assert!(kept > 0.46, "{kept}");
+    assert!(kept > 0.5, "{kept}");
 }
 
 #[test]
 fn light_writers_at_several_nodes_share_one_pause() {
     let [first, second] = [1, 2].map(|node| Client { node, ..SEQUENTIAL });
     let kept = run(&[BULK, first, second])[0] / run(&[BULK])[0];
-    assert!(kept > 0.46, "{kept}");
+    assert!(kept > 0.4, "{kept}");
 }
 
 #[test]
@@ -140,5 +141,5 @@ fn write_that_hangs_is_charged_only_for_the_time_of_the_backlog() {
     writers.finish(heavy, at(400));
     hanging.into_iter().for_each(|flight| writers.finish(flight, at(400)));
 
-    assert_eq!(writers.pause(2, at(400)), 80 * MILLISECOND);
+    assert_eq!(writers.pause(2, at(400)), (80 * MILLISECOND).mul_f64(PAUSE_FACTOR));
 }
