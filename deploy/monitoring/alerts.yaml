@@ -49,7 +49,7 @@ groups:
         expr: max by (job) (corduroy_condition{condition="data-directory"}) > 0
         labels: { severity: critical }
         annotations:
-          summary: "The data directory of a running node is deleted, replaced or not writable"
+          summary: "The data directory of a running node is deleted, replaced or not writable, or has lost a file"
           description: "`status` names the cause, and what helps."
 
       - alert: CorduroyNodeNotReady

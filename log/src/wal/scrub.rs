@@ -1,11 +1,13 @@
 //! The scrub verifies every frame of the WAL, by default once a week, to find corruption in data that nobody reads (R20). This
 //! file does one step of it, in a segment or a cold file (entries that were copied out of old segments). `crate::repair`
-//! schedules the steps.
+//! schedules the steps. A much cheaper check, [`Wal::missing_files`], only looks whether the files exist.
 use super::{
-    Wal,
+    Identity, Wal,
     cold::ColdHeader,
+    copies::Triplicate as _,
     damage::{DamagedPayload, is_damage},
     index::FrameLocation,
+    manifest::Manifest,
     scan::{Origin, Scan, ScanError},
     segment::{FileId, SEGMENT_HEADER_LEN},
 };
@@ -13,7 +15,7 @@ use crate::{
     halt::Halt,
     id::{LogId, PartitionId},
 };
-use std::io;
+use std::{io, path::PathBuf};
 
 /// Approximate bytes that one step reads.
 const STEP_BYTES: u64 = 1 << 20;
@@ -37,6 +39,33 @@ impl Wal {
     /// All segments and cold files that are not deleted.
     pub(crate) fn files(&self) -> Vec<FileId> {
         self.inner.shared.files()
+    }
+
+    /// The files that the next start needs, and that are gone. Blocks on the disk.
+    pub(crate) fn missing_files(&self) -> io::Result<Vec<PathBuf>> {
+        let shared = &self.inner.shared;
+        let mut missing = Vec::new();
+        for file in shared.files() {
+            let path = shared.segments.path(file);
+            // In this order, because a deletion removes the file last.
+            if !shared.segments.disk().exists(&path)? && !shared.is_deleted(file) {
+                missing.push(path);
+            }
+        }
+
+        for names in [Manifest::FILE_NAMES, Identity::FILE_NAMES] {
+            let mut copies = Vec::new();
+            for path in names.map(|name| self.inner.options.dir.join(name)) {
+                if !shared.segments.disk().exists(&path)? {
+                    copies.push(path);
+                }
+            }
+            // A start needs two of the three copies, and writes the third one again.
+            if copies.len() > 1 {
+                missing.extend(copies);
+            }
+        }
+        Ok(missing)
     }
 
     /// Verifies the next durable frames of a file, and reports damage to [`Wal::damage`]. Returns where to continue, or

@@ -231,6 +231,11 @@ impl Checkpoints {
         self.store.newest_body_bytes(partition)
     }
 
+    /// The files of bases that are gone. Blocks on the disk.
+    pub(crate) fn missing_files(&self) -> io::Result<Vec<std::path::PathBuf>> {
+        self.store.missing_files()
+    }
+
     /// Bytes that must stay free, so that every partition can get a new base.
     pub(crate) fn space_for_purges(&self) -> u64 {
         self.store.space_for_purges()

@@ -287,6 +287,30 @@ impl Store {
         *files.checkpoints.get(&files.base?)?
     }
 
+    /// The files of bases that are gone. A start does not need the other checkpoints.
+    pub(crate) fn missing_files(&self) -> io::Result<Vec<PathBuf>> {
+        let mut missing = Vec::new();
+        for partition in self.partitions() {
+            for path in self.base_paths(partition) {
+                // In this order, because a base is replaced or forgotten before its files are removed.
+                if !self.disk.exists(&path)? && self.base_paths(partition).contains(&path) {
+                    missing.push(path);
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// The checkpoint, the table and the archive of the base, as far as it has them.
+    fn base_paths(&self, partition: PartitionId) -> Vec<PathBuf> {
+        let Some(base) = self.base_summary(partition) else { return Vec::new() };
+
+        let mut paths = vec![self.path(partition, base.last.index)];
+        paths.extend(base.table.map(|table| self.table_path(partition, table)));
+        paths.extend((base.archive_bytes > 0).then(|| self.archive_path(partition, base.last.index)));
+        paths
+    }
+
     /// Whether the log begins after this checkpoint, or soon will.
     pub(crate) fn is_base(&self, partition: PartitionId, index: u64) -> bool {
         self.files().get(&partition).is_some_and(|files| files.base.max(files.next_base) == Some(index))

@@ -3,7 +3,7 @@ use super::*;
 use crate::{
     testing::Sim,
     wal::{
-        Wal, WalOptions,
+        Identity, Wal, WalOptions,
         copies::{self, Triplicate as _},
         manifest::{Manifest, ManifestStore},
     },
@@ -44,6 +44,29 @@ fn on_four_segments(test: impl FnOnce(Arc<dyn Disk>, Sim) + Send + 'static) {
         wal.close().await;
         drop(wal);
         test(disk, sim);
+    });
+}
+
+#[test]
+fn open_wal_names_the_missing_files_that_a_start_needs() {
+    on_node(1, |sim| async move {
+        let disk = sim.env(1).disk;
+        Identity::open(&*disk, Path::new(DIR), CLUSTER, 1, [1; 16]).unwrap();
+        let wal = open(&sim).unwrap();
+        for index in 0..20 {
+            append(&wal.partition(P), vec![payload_entry(1, index, vec![0; 3000])]).await.unwrap();
+        }
+        assert!(wal.missing_files().unwrap().is_empty());
+
+        let aside = Path::new(DIR).join("wal/aside");
+        disk.rename(&segment(2), &aside).unwrap();
+        assert_eq!(wal.missing_files().unwrap(), [segment(2)]);
+        disk.rename(&aside, &segment(2)).unwrap();
+
+        disk.remove_file(&copy(0)).unwrap();
+        assert!(wal.missing_files().unwrap().is_empty(), "two copies are enough");
+        disk.remove_file(&copy(2)).unwrap();
+        assert_eq!(wal.missing_files().unwrap(), [copy(0), copy(2)]);
     });
 }
 

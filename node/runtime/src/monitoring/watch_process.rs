@@ -3,11 +3,16 @@ use crate::monitoring::{
     diagnostics::{DataDirectory, ProcessState},
     monitor::Monitor,
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 use tokio::{task::spawn_blocking, time::sleep};
 
 /// Pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Rounds from one lookup of all files of the log to the next. There may be thousands.
+const FILE_ROUNDS: u32 = 15;
 /// Pause between two checks whether the log is open. A directory that is replaced in this time passes for the right one.
 const OPEN_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -20,16 +25,30 @@ pub(crate) async fn watch(monitor: Arc<Monitor>) {
 }
 
 async fn measure(monitor: &Monitor) {
-    while monitor.life.opened().is_none() {
-        sleep(OPEN_INTERVAL).await;
-    }
-    let directory = Arc::new(DataDirectory::new(&monitor.life.config.log.dir));
+    let log = loop {
+        match monitor.life.opened() {
+            Some(log) => break log,
+            None => sleep(OPEN_INTERVAL).await,
+        }
+    };
+    let directory = Arc::new(Mutex::new(DataDirectory::new(&monitor.life.config.log.dir)));
 
-    loop {
+    for round in (0..FILE_ROUNDS).cycle() {
         monitor.observations.add_refusals(&monitor.registry().refusals, monitor.life.uptime());
 
         let directory = directory.clone();
-        if let Ok(state) = spawn_blocking(move || ProcessState::measure(&directory)).await {
+        let log = log.clone();
+        let measuring = spawn_blocking(move || {
+            let mut directory = directory.lock().unwrap_or_else(PoisonError::into_inner);
+            if round == 0 {
+                match log.missing_files() {
+                    Ok(missing) => directory.set_missing(missing),
+                    Err(error) => tracing::warn!(%error, "cannot look for the files of the log"),
+                }
+            }
+            ProcessState::measure(&mut directory)
+        });
+        if let Ok(state) = measuring.await {
             monitor.observations.set_process_state(state);
         }
         sleep(INTERVAL).await;

@@ -52,6 +52,23 @@ fn two_newest_checkpoints_of_each_partition_are_kept() {
 }
 
 #[test]
+fn removed_checkpoint_is_missing_only_while_it_is_the_base() {
+    on_disk(|_, disk| {
+        let store = open(disk.clone());
+        for index in [3, 10] {
+            store.write(P, &snapshot(index)).unwrap();
+        }
+        disk.remove_file(&store.path(P, 3)).unwrap();
+        assert!(store.missing_files().unwrap().is_empty());
+
+        store.set_base(P, 3);
+        assert_eq!(store.missing_files().unwrap(), [store.path(P, 3)]);
+        store.set_base(P, 10);
+        assert!(store.missing_files().unwrap().is_empty());
+    });
+}
+
+#[test]
 fn wrong_file_length_is_detected_before_allocating_memory() {
     on_disk(|_, disk| {
         let store = open(disk.clone());

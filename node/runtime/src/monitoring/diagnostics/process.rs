@@ -24,6 +24,15 @@ pub(crate) struct DataDirectory {
     path: PathBuf,
     /// The lock file that the log holds. `None`: it was gone at once.
     lock: Option<FileId>,
+    /// The last result of `Log::missing_files`.
+    missing: Vec<PathBuf>,
+    /// The newest segment that was seen. A copy in its place lacks all that the log has written since.
+    newest: Option<Segment>,
+}
+
+struct Segment {
+    path: PathBuf,
+    id: FileId,
 }
 
 /// No other file gets this id while the file is open.
@@ -34,7 +43,7 @@ struct FileId {
 }
 
 impl ProcessState {
-    pub(crate) fn measure(directory: &DataDirectory) -> Self {
+    pub(crate) fn measure(directory: &mut DataDirectory) -> Self {
         ProcessState { directory_problem: directory.problem(), open_files: open_files(), memory: memory() }
     }
 }
@@ -42,12 +51,19 @@ impl ProcessState {
 impl DataDirectory {
     /// Remembers the directory that the log has just opened.
     pub(crate) fn new(path: &Path) -> Self {
-        DataDirectory { path: path.to_owned(), lock: lock_of(path).ok() }
+        DataDirectory { path: path.to_owned(), lock: id_of(&path.join("LOCK")).ok(), missing: Vec::new(), newest: None }
     }
 
-    fn problem(&self) -> Option<String> {
+    /// Takes the files that the log misses now.
+    pub(crate) fn set_missing(&mut self, missing: Vec<PathBuf>) {
+        // If the log does not miss a segment that is gone, it has deleted it.
+        self.newest.take_if(|newest| !newest.path.exists() && !missing.contains(&newest.path));
+        self.missing = missing;
+    }
+
+    fn problem(&mut self) -> Option<String> {
         let what = match self.check() {
-            Ok(what) => what?.to_owned(),
+            Ok(what) => what?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => "is deleted or moved, wholly or in part".into(),
             // That says nothing about the directory, and is reported with the open files.
             Err(error) if lacks_descriptors(&error) => return None,
@@ -56,23 +72,49 @@ impl DataDirectory {
         Some(format!("{} {what}", self.path.display()))
     }
 
-    fn check(&self) -> io::Result<Option<&'static str>> {
-        if Some(lock_of(&self.path)?) != self.lock {
-            return Ok(Some("is replaced by another one"));
+    fn check(&mut self) -> io::Result<Option<String>> {
+        if Some(id_of(&self.path.join("LOCK"))?) != self.lock {
+            return Ok(Some("is replaced by another one".into()));
         }
 
-        let wal = self.path.join("wal");
-        access(&self.path, Access::WRITE_OK)?;
-        access(&wal, Access::WRITE_OK)?;
+        for folder in ["", "wal", "checkpoints"] {
+            access(self.path.join(folder), Access::WRITE_OK | Access::EXEC_OK)?;
+        }
 
-        let is_segment = |file: fs::DirEntry| file.path().extension().is_some_and(|extension| extension == "seg");
-        let has_segment = fs::read_dir(wal)?.flatten().any(is_segment);
-        Ok((!has_segment).then_some("has lost the files of its log"))
+        let replaced = self.find_replaced_segment()?;
+        let name = |file: &Path| file.strip_prefix(&self.path).unwrap_or(file).display().to_string();
+        Ok(match &self.missing[..] {
+            [] => replaced.map(|file| format!("has a copy in place of {}, which the node was writing", name(&file))),
+            [file] => Some(format!("has lost {}, which the next start needs", name(file))),
+            [first, ..] => Some(format!(
+                "has lost {} files that the next start needs, such as {}",
+                self.missing.len(),
+                name(first)
+            )),
+        })
+    }
+
+    /// Returns the remembered segment if another file has its name. While it is in its place, follows the log to newer ones.
+    fn find_replaced_segment(&mut self) -> io::Result<Option<PathBuf>> {
+        if let Some(newest) = &self.newest {
+            match id_of(&newest.path) {
+                Ok(id) if id == newest.id => {}
+                Ok(_) => return Ok(Some(newest.path.clone())),
+                // Only the log knows whether it has deleted the file.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+
+        let files = fs::read_dir(self.path.join("wal"))?.flatten().map(|file| file.path());
+        let newest = files.filter(|file| file.extension().is_some_and(|extension| extension == "seg")).max();
+        self.newest = newest.and_then(|path| Some(Segment { id: id_of(&path).ok()?, path }));
+        Ok(None)
     }
 }
 
-fn lock_of(directory: &Path) -> io::Result<FileId> {
-    let file = fs::metadata(directory.join("LOCK"))?;
+fn id_of(path: &Path) -> io::Result<FileId> {
+    let file = fs::metadata(path)?;
     Ok(FileId { device: file.dev(), inode: file.ino() })
 }
 
@@ -128,22 +170,50 @@ mod tests {
         fs::write(path, text).expect("writable");
     }
 
+    fn create(path: &Path) {
+        for name in ["LOCK", "wal/1.seg", "checkpoints/1.ckpt"] {
+            write(&path.join(name), "");
+        }
+    }
+
+    fn has(directory: &mut DataDirectory, text: &str) -> bool {
+        directory.problem().is_some_and(|problem| problem.contains(text))
+    }
+
     #[test]
-    fn emptied_moved_or_replaced_data_directory_is_a_problem() {
+    fn moved_or_replaced_data_directory_is_a_problem() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = folder.path().join("data");
-        let create = || ["LOCK", "wal/1.seg"].map(|name| write(&path.join(name), ""));
-        create();
-        let directory = DataDirectory::new(&path);
-        let has = |text| directory.problem().is_some_and(|problem| problem.contains(text));
+        create(&path);
+        let mut directory = DataDirectory::new(&path);
         assert_eq!(directory.problem(), None);
 
-        fs::remove_file(path.join("wal/1.seg")).expect("it exists");
-        assert!(has("has lost the files of its log"));
         fs::rename(&path, folder.path().join("old")).expect("it exists");
-        assert!(has("is deleted or moved"));
-        create();
-        assert!(has("is replaced"));
+        assert!(has(&mut directory, "is deleted or moved"));
+        create(&path);
+        assert!(has(&mut directory, "is replaced"));
+    }
+
+    #[test]
+    fn lost_segment_is_a_problem_until_the_same_file_is_back() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let path = folder.path();
+        create(path);
+        let mut directory = DataDirectory::new(path);
+        assert_eq!(directory.problem(), None);
+
+        let segment = path.join("wal/1.seg");
+        fs::rename(&segment, path.join("aside")).expect("it exists");
+        directory.set_missing(vec![segment.clone()]);
+        assert!(has(&mut directory, "has lost wal/1.seg, which the next start needs"));
+
+        write(&segment, "");
+        write(&path.join("wal/2.seg"), "");
+        directory.set_missing(Vec::new());
+        assert!(has(&mut directory, "has a copy in place of wal/1.seg"));
+
+        fs::rename(path.join("aside"), &segment).expect("it exists");
+        assert_eq!(directory.problem(), None);
     }
 
     #[test]

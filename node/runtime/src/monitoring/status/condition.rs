@@ -140,7 +140,7 @@ conditions! {
     DiskFull "disk-full" Problem Disks;
     /// A disk has damaged data that is not repaired.
     DamagedDisk "damaged-disk" Problem Nodes;
-    /// The data directory of a running node is deleted, replaced or not writable.
+    /// The data directory of a running node is deleted, replaced or not writable, or has lost a file that a start needs.
     DataDirectory "data-directory" Problem Nodes;
     /// A node is not ready for traffic.
     NodeNotReady "node-not-ready" Problem Nodes;

@@ -163,8 +163,8 @@ fn report_if_damaged(NodeState { node, damage, .. }: &NodeState) -> Option<Findi
 
 fn report_data_directory(NodeState { node, directory_problem, .. }: &NodeState) -> Option<Finding> {
     let text = format!("node {node}: its data directory {}", directory_problem.as_ref()?);
-    let advice = "put the same directory back, or correct its permissions. Otherwise the node loses its data when it stops: \
-                  make a backup now, and replace the node as docs/operate/operations.md says";
+    let advice = "move back what was moved, or correct the permissions. Otherwise the node cannot start again: make a backup now, \
+                  stop no other node, and replace this one. See \"If files are deleted\" in docs/operate/operations.md";
     Some(Finding::new(Condition::DataDirectory, text, advice).on(*node))
 }
 
