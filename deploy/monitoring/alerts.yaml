@@ -250,6 +250,14 @@ groups:
           summary: "A disk has little room before appends are refused"
           description: "`status` names the cause, and what helps."
 
+      - alert: CorduroyFewInodes
+        expr: max by (job) (corduroy_condition{condition="few-inodes"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The file system of a node has used 80 % of its inodes"
+          description: "`status` names the cause, and what helps."
+
       - alert: CorduroyDiskFillsUp
         expr: max by (job) (corduroy_condition{condition="disk-fills-up"}) > 0
         for: 5m

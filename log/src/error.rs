@@ -37,7 +37,7 @@ pub enum LogError {
     },
     /// The disk of a node is full. Nothing was appended; reads continue. Try again after `retry_after`: another replica
     /// may lead by then. If none can, the node accepts appends again once there is space.
-    #[error("no space for {partition} on the disk of node {node}{}", room.map_or(String::new(), |FreeSpace { free, needed }| format!(": {free} bytes are free, appends need {needed}")))]
+    #[error("no space for {partition} on the disk of node {node}{}", room.map_or(String::new(), describe_room))]
     Full {
         /// The node without space.
         node: NodeId,
@@ -359,4 +359,11 @@ pub enum OpenError {
         /// The error of the operating system.
         source: io::Error,
     },
+}
+
+fn describe_room(FreeSpace { free, needed }: FreeSpace) -> String {
+    match free < needed {
+        true => format!(": {free} bytes are free, appends need {needed}"),
+        false => format!(": {free} bytes are free, so it may lack inodes or have reached a quota"),
+    }
 }

@@ -119,7 +119,7 @@ impl Observations {
         errors.retain(|_, at| uptime < *at + ERROR_MEMORY);
 
         let damage = log.damage();
-        let ProcessState { directory_problem, open_files, memory } = lock(&self.process).clone();
+        let ProcessState { directory_problem, open_files, inodes, memory } = lock(&self.process).clone();
         v1::NodeState {
             uptime: micros(uptime),
             is_development: self.is_development,
@@ -133,6 +133,7 @@ impl Observations {
             key_problem: lock(&self.key_problem).clone(),
             directory_problem,
             open_files,
+            inodes,
             memory,
             refusals: lock(&self.refusals).lasting(),
             missing_sources: missing_sources(log, registry, of_program),

@@ -1,7 +1,7 @@
-//! Measures what the operating system gives a node: open files, memory and its data directory. The functions block.
+//! Measures what the operating system gives a node: open files, memory, inodes and its data directory. The functions block.
 use corduroy_proto::v1::ResourceUsage;
 use rustix::{
-    fs::{Access, access},
+    fs::{Access, access, statvfs},
     io::Errno,
     process::{Resource, getrlimit},
 };
@@ -16,6 +16,7 @@ use std::{
 pub(crate) struct ProcessState {
     pub(super) directory_problem: Option<String>,
     pub(super) open_files: Option<ResourceUsage>,
+    pub(super) inodes: Option<ResourceUsage>,
     pub(super) memory: Option<ResourceUsage>,
 }
 
@@ -44,7 +45,12 @@ struct FileId {
 
 impl ProcessState {
     pub(crate) fn measure(directory: &mut DataDirectory) -> Self {
-        ProcessState { directory_problem: directory.problem(), open_files: open_files(), memory: memory() }
+        ProcessState {
+            directory_problem: directory.problem(),
+            open_files: open_files(),
+            inodes: inodes(&directory.path),
+            memory: memory(),
+        }
     }
 }
 
@@ -130,6 +136,13 @@ fn open_files() -> Option<ResourceUsage> {
         Err(_) => return None,
     };
     Some(ResourceUsage { used, limit })
+}
+
+/// A file system without a fixed number of inodes may report 0 of them.
+fn inodes(directory: &Path) -> Option<ResourceUsage> {
+    let counts = statvfs(directory).ok()?;
+    let limit = counts.f_files;
+    (limit > 0).then(|| ResourceUsage { used: limit.saturating_sub(counts.f_favail), limit })
 }
 
 /// Pages of files do not count, because the system frees them before it ends a process.

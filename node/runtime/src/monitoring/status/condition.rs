@@ -193,6 +193,8 @@ conditions! {
     SlowCommits "slow-commits" Warning Latency;
     /// A disk has little room before appends are refused.
     LittleDiskSpace "little-disk-space" Warning Disks;
+    /// The file system of a node has used 80 % of its inodes.
+    FewInodes "few-inodes" Warning Disks;
     /// A disk will be full within a week.
     DiskFillsUp "disk-fills-up" Warning Disks;
     /// A disk has returned damaged data, which other nodes have replaced.

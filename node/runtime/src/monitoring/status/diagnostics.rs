@@ -94,6 +94,8 @@ pub struct NodeState {
     pub directory_problem: Option<String>,
     /// Its file descriptors. `None`: that is unknown, or there is no limit.
     pub open_files: Option<ResourceUsage>,
+    /// The inodes of the file system of its data directory. `None` likewise.
+    pub inodes: Option<ResourceUsage>,
     /// Its resident bytes, and the limit of its cgroup. `None` likewise.
     pub memory: Option<ResourceUsage>,
     /// The causes for which it has refused clients in five seconds of the last minute.
@@ -662,6 +664,7 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             key_problem: state.key_problem,
             directory_problem: state.directory_problem,
             open_files: state.open_files.map(usage),
+            inodes: state.inodes.map(usage),
             memory: state.memory.map(usage),
             refusals: state.refusals,
             missing_sources: state.missing_sources.into_iter().map(source).collect(),

@@ -1,10 +1,12 @@
 //! Finds the conditions that make a cluster not healthy. Pure.
-use super::{ClusterReport, Condition, Finding, NodeState, StoppedService, health::counted};
+use super::{ClusterReport, Condition, Finding, NodeState, StoppedService, health::counted, warnings::show_size};
 use corduroy_client::{NodeView, PartitionView, ServiceView};
 use std::collections::BTreeMap;
 
 /// Failed readiness checks that are named for each node, at most.
 const MAX_CHECKS: usize = 3;
+/// Fewer free inodes count as none. A node that runs out of them frees a few, by deleting its reserve and unused files.
+const MIN_INODES: u64 = 16;
 
 impl ClusterReport {
     /// All problems.
@@ -12,7 +14,7 @@ impl ClusterReport {
         let nodes = &self.cluster.nodes;
         let mut found = Vec::from_iter(self.report_if_majority_is_lost());
         found.extend(nodes.iter().filter_map(|node| self.report_if_down(node)));
-        found.extend(nodes.iter().filter_map(report_if_full));
+        found.extend(nodes.iter().filter_map(|node| self.report_if_full(node)));
         found.extend(nodes.iter().filter_map(report_failed_checks));
         found.extend(self.cluster.partitions.iter().filter_map(report_if_leaderless));
         found.extend(report_shortages(&self.cluster.services));
@@ -63,12 +65,33 @@ impl ClusterReport {
         };
         Some(Finding::new(Condition::NodeDown, text, advice).on(id))
     }
-}
 
-fn report_if_full(node: &NodeView) -> Option<Finding> {
-    let disk = node.disk.as_ref().filter(|disk| disk.space != "plenty")?;
-    let text = format!("node {} refuses appends: its disk is {}", node.id, disk.space);
-    Some(Finding::new(Condition::DiskFull, text, "enlarge the disk, or set a retention").on(node.id))
+    fn report_if_full(&self, node: &NodeView) -> Option<Finding> {
+        let disk = node.disk.as_ref().filter(|disk| disk.space != "plenty")?;
+        let id = node.id;
+        let free = show_size(disk.free_bytes);
+
+        // Some file systems make inodes from free space, so a lack of bytes explains a lack of inodes.
+        let has_bytes =
+            self.diagnostics.disks.iter().any(|usage| usage.node == id && usage.free_bytes > usage.low_bytes);
+        let inodes = self.diagnostics.nodes.iter().find(|state| state.node == id).and_then(|state| state.inodes);
+        let lacks_inodes = inodes.is_some_and(|inodes| inodes.limit.saturating_sub(inodes.used) < MIN_INODES);
+
+        let (cause, advice) = if has_bytes && lacks_inodes {
+            (
+                format!("has run out of inodes, although {free} are free"),
+                "delete files of other programs; `du --inodes` finds them",
+            )
+        } else if has_bytes && disk.space == "full" {
+            (
+                format!("is full, although {free} are free"),
+                "the file system refuses new files: check its quotas, and its space for metadata",
+            )
+        } else {
+            (format!("is {}", disk.space), "enlarge the disk, or set a retention")
+        };
+        Some(Finding::new(Condition::DiskFull, format!("node {id} refuses appends: its disk {cause}"), advice).on(id))
+    }
 }
 
 /// Why a node that answers is not ready.

@@ -140,6 +140,7 @@ impl Reports {
             Condition::SlowDisk => seen.latencies = vec![stage("sync", 2, 180)],
             Condition::SlowLink => seen.latencies.push(stage("round-trip", 70, 70)),
             Condition::SlowCommits => seen.latencies.push(stage("apply", 1, 2000)),
+            Condition::FewInodes => state.inodes = Some(v1::ResourceUsage { used: 2400, limit: 3000 }),
             Condition::LittleDiskSpace => disk.free_bytes = 99,
             Condition::DiskFillsUp => {
                 disk.seconds_left = Some(16);
@@ -248,6 +249,22 @@ fn each_condition_is_seen_by_a_scrape_and_has_an_alert_rule() {
         assert!(rule.contains(&format!(r#"(corduroy_condition{{condition="{}"}}) > 0"#, condition.id())), "{rule}");
         assert!(rule.contains(&format!("severity: {severity} ")), "{rule}");
     }
+}
+
+#[test]
+fn disk_that_refuses_files_with_free_bytes_names_the_cause() {
+    let text = |used, free_bytes| {
+        let mut reports = Reports::healthy().edit(|seen| {
+            seen.state.get_or_insert_default().inodes = Some(v1::ResourceUsage { used, limit: 3000 });
+            seen.disk.get_or_insert_default().free_bytes = free_bytes;
+        });
+        reports.0.statuses[0].disk = Some(v1::Disk { space: "full".into(), free_bytes, ..Default::default() });
+        reports.text()
+    };
+
+    assert!(text(2999, 2_000_000_000).contains("its disk has run out of inodes, although 2.0 GB are free"));
+    assert!(text(100, 2_000_000_000).contains("check its quotas"));
+    assert!(text(2999, 0).contains("node 1 refuses appends: its disk is full\n"));
 }
 
 #[test]

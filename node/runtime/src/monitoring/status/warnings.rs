@@ -314,6 +314,11 @@ fn report_resources(state: &NodeState) -> Vec<Finding> {
         let advice = "a node halts if it cannot open a file of its log. Raise `ulimit -n`, and restart it";
         found.push(Finding::new(Condition::FileLimit, text, advice));
     }
+    if let Some(ResourceUsage { used, limit }) = state.inodes.filter(is_near) {
+        let text = format!("the disk of node {node} has used {used} of its {limit} inodes");
+        let advice = "a node refuses appends if it cannot create files. Delete files of other programs; `du --inodes` finds them";
+        found.push(Finding::new(Condition::FewInodes, text, advice));
+    }
     if let Some(ResourceUsage { used, limit }) = state.memory.filter(is_near) {
         let text =
             format!("node {node} uses {} of memory, and its cgroup allows {}", show_size(used), show_size(limit));
