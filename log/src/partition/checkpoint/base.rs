@@ -232,7 +232,7 @@ impl Checkpoints {
     }
 
     /// The files of bases that are gone. Blocks on the disk.
-    pub(crate) fn missing_files(&self) -> io::Result<Vec<std::path::PathBuf>> {
+    pub(crate) fn missing_files(&self) -> io::Result<Vec<PathBuf>> {
         self.store.missing_files()
     }
 

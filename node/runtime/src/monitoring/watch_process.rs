@@ -41,10 +41,7 @@ async fn measure(monitor: &Monitor) {
         let measuring = spawn_blocking(move || {
             let mut directory = directory.lock().unwrap_or_else(PoisonError::into_inner);
             if round == 0 {
-                match log.missing_files() {
-                    Ok(missing) => directory.set_missing(missing),
-                    Err(error) => tracing::warn!(%error, "cannot look for the files of the log"),
-                }
+                directory.set_missing(log.missing_files());
             }
             ProcessState::measure(&mut directory)
         });

@@ -26,7 +26,7 @@ pub(crate) struct DataDirectory {
     /// The lock file that the log holds. `None`: it was gone at once.
     lock: Option<FileId>,
     /// The last result of `Log::missing_files`.
-    missing: Vec<PathBuf>,
+    missing: io::Result<Vec<PathBuf>>,
     /// The newest segment that was seen. A copy in its place lacks all that the log has written since.
     newest: Option<Segment>,
 }
@@ -57,13 +57,20 @@ impl ProcessState {
 impl DataDirectory {
     /// Remembers the directory that the log has just opened.
     pub(crate) fn new(path: &Path) -> Self {
-        DataDirectory { path: path.to_owned(), lock: id_of(&path.join("LOCK")).ok(), missing: Vec::new(), newest: None }
+        DataDirectory {
+            path: path.to_owned(),
+            lock: id_of(&path.join("LOCK")).ok(),
+            missing: Ok(Vec::new()),
+            newest: None,
+        }
     }
 
     /// Takes the files that the log misses now.
-    pub(crate) fn set_missing(&mut self, missing: Vec<PathBuf>) {
+    pub(crate) fn set_missing(&mut self, missing: io::Result<Vec<PathBuf>>) {
         // If the log does not miss a segment that is gone, it has deleted it.
-        self.newest.take_if(|newest| !newest.path.exists() && !missing.contains(&newest.path));
+        if let Ok(missing) = &missing {
+            self.newest.take_if(|newest| !newest.path.exists() && !missing.contains(&newest.path));
+        }
         self.missing = missing;
     }
 
@@ -89,14 +96,15 @@ impl DataDirectory {
 
         let replaced = self.find_replaced_segment()?;
         let name = |file: &Path| file.strip_prefix(&self.path).unwrap_or(file).display().to_string();
-        Ok(match &self.missing[..] {
-            [] => replaced.map(|file| format!("has a copy in place of {}, which the node was writing", name(&file))),
-            [file] => Some(format!("has lost {}, which the next start needs", name(file))),
-            [first, ..] => Some(format!(
-                "has lost {} files that the next start needs, such as {}",
-                self.missing.len(),
-                name(first)
-            )),
+        Ok(match self.missing.as_deref() {
+            Err(error) => Some(format!("cannot be checked for missing files: {error}")),
+            Ok([]) => {
+                replaced.map(|file| format!("has a copy in place of {}, which the node was writing", name(&file)))
+            }
+            Ok([file]) => Some(format!("has lost {}, which the next start needs", name(file))),
+            Ok(all @ [first, ..]) => {
+                Some(format!("has lost {} files that the next start needs, such as {}", all.len(), name(first)))
+            }
         })
     }
 
@@ -217,12 +225,12 @@ mod tests {
 
         let segment = path.join("wal/1.seg");
         fs::rename(&segment, path.join("aside")).expect("it exists");
-        directory.set_missing(vec![segment.clone()]);
+        directory.set_missing(Ok(vec![segment.clone()]));
         assert!(has(&mut directory, "has lost wal/1.seg, which the next start needs"));
 
         write(&segment, "");
         write(&path.join("wal/2.seg"), "");
-        directory.set_missing(Vec::new());
+        directory.set_missing(Ok(Vec::new()));
         assert!(has(&mut directory, "has a copy in place of wal/1.seg"));
 
         fs::rename(path.join("aside"), &segment).expect("it exists");

@@ -264,7 +264,7 @@ fn disk_that_refuses_files_with_free_bytes_names_the_cause() {
 
     assert!(text(2999, 2_000_000_000).contains("its disk has run out of inodes, although 2.0 GB are free"));
     assert!(text(100, 2_000_000_000).contains("check its quotas"));
-    assert!(text(2999, 0).contains("node 1 refuses appends: its disk is full\n"));
+    assert!(text(2999, 0).contains("enlarge the disk"));
 }
 
 #[test]
