@@ -19,12 +19,25 @@ use corduroy_log::{
     world::real::{ClientListener, ConnectionLimits},
 };
 use corduroy_tls::{NodeTls, Protocol};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 use tokio::net::TcpListener;
 
 /// Shared state of a node. Clones are cheap and refer to the same state.
 #[derive(Clone)]
 pub(crate) struct Shared(Arc<Inner>);
+
+/// A [`Shared`] that does not keep the state alive, for a part of that state.
+pub(crate) struct WeakShared(Weak<Inner>);
+
+impl WeakShared {
+    /// `None`: the node has stopped.
+    pub(crate) fn upgrade(&self) -> Option<Shared> {
+        self.0.upgrade().map(Shared)
+    }
+}
 
 struct Inner {
     life: Arc<Lifecycle>,
@@ -68,6 +81,10 @@ impl Shared {
             new_cursors: Quota::new(usize::MAX),
             pauses: Pauses::default(),
         }))
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakShared {
+        WeakShared(Arc::downgrade(&self.0))
     }
 
     pub(crate) fn life(&self) -> &Lifecycle {

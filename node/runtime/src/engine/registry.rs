@@ -29,8 +29,9 @@ use corduroy_log::{
 };
 use corduroy_proto::{
     runtime::{self as pb, service_call},
-    v1::PartitionMismatch,
+    v1::{NodeReport, PartitionMismatch},
 };
+use futures::future::BoxFuture;
 use prost::Message;
 use std::{
     any::Any,
@@ -48,6 +49,9 @@ pub(crate) const ALERTS: &str = "alerts";
 const REPLICATION: u32 = 3;
 /// Pause before the next attempt to create a topic.
 const TOPIC_RETRY: Duration = Duration::from_millis(100);
+
+/// Creates the report of this node for another one. `None`: the node has stopped.
+type Reporter = Box<dyn Fn(pb::ReportCall) -> BoxFuture<'static, Option<NodeReport>> + Send + Sync>;
 
 /// The services of a node. Clones share them. Each start of a node needs a new registry.
 ///
@@ -69,6 +73,8 @@ pub struct Registry {
     pub(crate) watchdog: Arc<Watchdog>,
     /// Here because other nodes call it.
     pub(crate) pacer: Pacer,
+    /// Not set in a node without ports, as in a simulation.
+    reporter: Arc<OnceLock<Reporter>>,
     /// Names of the services that this node runs.
     enabled: Arc<OnceLock<Vec<&'static str>>>,
     log: Arc<OnceLock<Log>>,
@@ -326,6 +332,13 @@ impl Registry {
         Ok(())
     }
 
+    /// Sets the function that answers when another node asks for the report of this one.
+    pub(crate) fn set_reporter(&self, reporter: Reporter) {
+        if self.reporter.set(reporter).is_err() {
+            unreachable!("a registry is used for one start of a node");
+        }
+    }
+
     /// Handles a call from another node.
     async fn answer_call(self: Arc<Self>, call: Bytes) -> Result<Bytes, String> {
         let call = pb::ServiceCall::decode(call).map_err(|error| format!("invalid call: {error}"))?;
@@ -337,6 +350,10 @@ impl Registry {
             Some(service_call::What::Suspect(suspect)) => {
                 self.watchdog.add(suspect);
                 Vec::new()
+            }
+            Some(service_call::What::Report(call)) => {
+                let pending = self.reporter.get().ok_or("this node makes no reports")?(call);
+                pending.await.ok_or("this node has stopped")?.encode_to_vec()
             }
             Some(service_call::What::Backlogs(report)) => self.pacer.answer(&report).encode_to_vec(),
             _ => {
@@ -361,7 +378,12 @@ impl Registry {
                 host.take_objection(call.partition, objection);
                 pb::ServiceAnswer::default()
             }
-            Some(service_call::What::Group(_) | service_call::What::Suspect(_) | service_call::What::Backlogs(_))
+            Some(
+                service_call::What::Group(_)
+                | service_call::What::Suspect(_)
+                | service_call::What::Backlogs(_)
+                | service_call::What::Report(_),
+            )
             | None => unavailable("the call is empty".into()),
         }
     }

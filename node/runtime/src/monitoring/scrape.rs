@@ -3,7 +3,7 @@ use crate::{
     engine::registry::Registry,
     monitoring::{
         monitor::Monitor,
-        status::{ClusterReport, Condition, Consumer, ConsumerLag, Health, RECENT, unix_micros},
+        status::{ClusterReport, Condition, Consumer, ConsumerLag, Health, RECENT, cluster_time, unix_micros},
     },
     telemetry::{Gauge, catalog::*, recorder_of},
 };
@@ -24,7 +24,7 @@ pub(crate) async fn render(monitor: &Monitor, status: NodeStatusResponse, of_pro
     to.gauge(&READY, &[]).set(f64::from(status.ready));
     to.gauge(&UPTIME, &[]).set(monitor.life.uptime());
 
-    let now = SystemTime::now();
+    let now = cluster_time(SystemTime::now(), status.clock);
     let mut seen = None;
     if let Some(log) = monitor.life.opened() {
         log.report_gauges(&to);

@@ -17,7 +17,7 @@ use crate::{
         grpc::{self, GrpcCalls, MethodAccess, OwnServices},
         http::{self, Caller, HandlerState, Listener, Problem, ProblemKind, RouteTable, Routes},
         shared::Shared,
-        site::Site,
+        site::{Site, serve_reports},
     },
     config::{ConfigError, NodeConfig, SettingsReader, start_error::StartError},
     engine::{
@@ -489,6 +489,7 @@ impl Node {
         let (audit, actions) = AuditQueue::new(security.is_some());
         config.log.audit = audit.for_port(config.listen.peer.port());
         let shared = Shared::new(config, services, security.clone(), audit);
+        serve_reports(&shared);
         shared.pauses().watch().expect("a node can start a thread");
         let build = [program::name(), site.version(), env!("CARGO_PKG_VERSION")];
         shared.metrics().recorder.gauge(&BUILD_INFO, &build).set(1.0);

@@ -4,7 +4,10 @@ use super::{access::Caller, convert, error_codes::Failure};
 use crate::{
     api::{entrance, shared::Shared},
     config::NodeConfig,
-    monitoring::{scrape, status::backup_state},
+    monitoring::{
+        scrape,
+        status::{backup_state, cluster_time, unix_micros},
+    },
     security::access::{Rules, check_new_name},
 };
 use corduroy_log::{
@@ -13,7 +16,7 @@ use corduroy_log::{
 };
 use corduroy_proto::v1::{self, admin_server, read_replica_response::Part};
 use corduroy_tls::Token;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tonic::{Request, Response, Status};
 
 /// Maximum bytes of a text in the report of a backup.
@@ -182,7 +185,7 @@ impl admin_server::Admin for AdminApi {
                 .invalid(format!("the destination and the detail of a backup have at most {MAX_BACKUP_TEXT} bytes")));
         }
 
-        let now = self.log()?.env().clock.now();
+        let now = cluster_time(SystemTime::now(), Some(clock_status(self.log()?)));
         if run.state() != v1::BackupState::Unfinished {
             caller.record_repeated(format!(
                 "report backup to {}: {}, {} bytes",
@@ -191,7 +194,7 @@ impl admin_server::Admin for AdminApi {
                 run.bytes
             ));
         }
-        self.shared.monitor().observations.history.add_backup(run, now.0);
+        self.shared.monitor().observations.history.add_backup(run, unix_micros(now));
         Ok(Response::new(v1::ReportBackupResponse {}))
     }
 
@@ -413,12 +416,17 @@ pub(crate) fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot_epoch: log.map_or(0, Log::boot_epoch),
         disk: log.map(wire_disk),
-        clock: log.map(|log| v1::ClockStatus { ahead: log.clock_ahead(), wrong: !log.trusts_clock() }),
+        clock: log.map(clock_status),
         views: log.map(|log| log.views().iter().map(wire_view).collect()).unwrap_or_default(),
         moves: log.map(|log| log.moves().into_iter().map(wire_move).collect()).unwrap_or_default(),
         pending_moves: log.map_or(0, |log| u32::try_from(log.pending_moves()).unwrap_or(u32::MAX)),
         waiting_services: log.map(|log| waiting_services(shared, log)).unwrap_or_default(),
     }
+}
+
+/// How the clock of this node compares with those of the others.
+pub(crate) fn clock_status(log: &Log) -> v1::ClockStatus {
+    v1::ClockStatus { ahead: log.clock_ahead(), wrong: !log.trusts_clock() }
 }
 
 /// The status of a partition. If this node does not host the partition, the status has no leader and no offsets.

@@ -1,69 +1,35 @@
 //! `GET /_corduroy/cluster` and `/_corduroy/diagnostics`: the state of the cluster, collected from all nodes.
+//!
+//! A node asks the others over its peer connections. They take a detour around a broken link, and need no other open port.
 use crate::{
-    api::http::{Call, Json, Problem, ProblemKind, Query, Routes, get, time},
-    monitoring::status::{ClusterReport, Diagnostics, Status},
+    api::{
+        grpc::admin::{clock_status, node_status},
+        http::{Call, Json, Problem, Query, Routes, get, time},
+        shared::Shared,
+    },
+    monitoring::status::{ClusterReport, Diagnostics, RECENT, Status, cluster_time, unix_micros},
     security::access::Right,
 };
 use axum::{
-    extract::State,
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use corduroy_client::{Admin, Error};
-use corduroy_tls::Addresses;
+use corduroy_client::ClusterStatus;
+use corduroy_log::{Log, NodeId};
+use corduroy_proto::{
+    runtime::{ReportCall, ServiceCall, service_call::What},
+    v1::NodeReport,
+};
+use futures::future::{join, join_all};
+use prost::Message as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::{Duration, UNIX_EPOCH},
-};
+use std::time::{Duration, SystemTime};
 
 /// Timeout for a node to answer.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connections to the admin ports of all nodes. Requests share them.
-#[derive(Clone, Debug, Default)]
-pub(super) struct AdminConnection(Arc<Mutex<Option<AdminClient>>>);
-
-#[derive(Debug)]
-struct AdminClient {
-    admin: Arc<Admin>,
-    addresses: Vec<String>,
-    /// Hash of the token that the connections use. `None`: nobody signs in.
-    token: Option<[u8; 32]>,
-}
-
-impl AdminConnection {
-    /// The client of the admin ports. It signs in with the cluster key, and is replaced when the key or the nodes change.
-    pub(super) fn admin(&self, call: &Call) -> Result<Arc<Admin>, Problem> {
-        let cluster_key = call.state().shared.guard().cluster_key();
-        let token = cluster_key.as_ref().map(|key| key.root_token().hash());
-        // A node that has never run has no known address. A node that is being replaced has the address of its successor.
-        let addresses = call.log()?.nodes().into_iter().map(|node| node.admin);
-        let addresses: BTreeSet<String> = addresses.filter(|address| !address.is_empty()).collect();
-        let addresses: Vec<String> = addresses.into_iter().collect();
-
-        let mut client = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_current = |client: &&AdminClient| client.token == token && client.addresses == addresses;
-        if let Some(current) = client.as_ref().filter(is_current) {
-            return Ok(current.admin.clone());
-        }
-
-        let admin = match &cluster_key {
-            Some(key) => {
-                let addresses = Addresses { admin: addresses.clone(), ..Addresses::default() };
-                Admin::with_credentials(key.credentials(addresses), TIMEOUT)
-            }
-            None => Admin::new(addresses.clone(), TIMEOUT),
-        };
-        let admin = Arc::new(admin.map_err(unreachable)?);
-        *client = Some(AdminClient { admin: admin.clone(), addresses, token });
-        Ok(admin)
-    }
-}
-
-pub(super) fn routes(connection: AdminConnection) -> Routes {
+pub(super) fn routes() -> Routes {
     let status = get(status)
         .summary("Get the nodes, the leaders and the lag of services")
         .json::<Status<'_>>(StatusCode::OK, "the state, gathered from all nodes");
@@ -78,7 +44,6 @@ pub(super) fn routes(connection: AdminConnection) -> Routes {
         .strict()
         .route("/_corduroy/cluster", status)
         .needs(Right::Metrics)
-        .with_state(connection)
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -87,27 +52,72 @@ struct DiagnosticsQuery {
     since: Option<String>,
 }
 
-async fn diagnostics(
-    call: Call,
-    State(connection): State<AdminConnection>,
-    Query(query): Query<DiagnosticsQuery>,
-) -> Result<Json<Diagnostics>, Problem> {
+async fn diagnostics(call: Call, Query(query): Query<DiagnosticsQuery>) -> Result<Json<Diagnostics>, Problem> {
     let since = query.since.map(|text| time::parse("since", &text)).transpose()?;
-    let admin = connection.admin(&call)?;
-
-    let report = match since {
-        Some(since) => ClusterReport::collect_since(&admin, UNIX_EPOCH + Duration::from_micros(since), false).await,
-        None => ClusterReport::collect(&admin).await,
-    };
-    Ok(Json(report.map_err(unreachable)?.diagnostics))
+    Ok(Json(cluster_report(&call, since).await?.diagnostics))
 }
 
-async fn status(call: Call, State(connection): State<AdminConnection>) -> Result<Response, Problem> {
-    let admin = connection.admin(&call)?;
-    let report = ClusterReport::collect(&admin).await.map_err(unreachable)?;
+async fn status(call: Call) -> Result<Response, Problem> {
+    let report = cluster_report(&call, None).await?;
     Ok(Json(report.status()).into_response())
 }
 
-pub(super) fn unreachable(error: Error) -> Problem {
-    Problem::new(ProblemKind::NO_QUORUM, error.to_string()).with("partition", "_cluster/0")
+/// `elections_since`: in microseconds since 1970. `None`: the recent elections.
+async fn cluster_report(call: &Call, elections_since: Option<u64>) -> Result<ClusterReport, Problem> {
+    let shared = &call.state().shared;
+    let log = call.log()?;
+    let now = cluster_time(SystemTime::now(), Some(clock_status(log)));
+    let since = elections_since.unwrap_or_else(|| unix_micros(now - RECENT));
+
+    let reports = collect(shared, log, ReportCall { elections_since: Some(since) }).await;
+    Ok(ClusterReport::from_reports(reports, unix_micros(now)))
+}
+
+/// The nodes, topics and partitions, without the diagnostics.
+pub(super) async fn cluster_status(call: &Call) -> Result<ClusterStatus, Problem> {
+    let log = call.log()?;
+    let reports = collect(&call.state().shared, log, ReportCall { elections_since: None }).await;
+    let statuses = Vec::from_iter(reports.into_iter().filter_map(|report| report.status));
+    Ok(ClusterStatus::from_answers(&statuses))
+}
+
+/// The reports of the nodes that answer. They are ordered by id, so that all nodes give the same result.
+async fn collect(shared: &Shared, log: &Log, request: ReportCall) -> Vec<NodeReport> {
+    let others = Vec::from_iter(log.nodes().into_iter().map(|node| node.id).filter(|node| *node != log.node()));
+    let asked = Vec::from_iter(others.into_iter().map(|node| ask(log, node, request)));
+    let (own, answers) = join(Box::pin(own_report(shared, request)), join_all(asked)).await;
+
+    let mut reports = Vec::from_iter(answers.into_iter().flatten().chain([own]));
+    reports.sort_by_key(|report| report.status.as_ref().map(|status| status.node));
+    reports
+}
+
+/// `None`: the node does not answer.
+async fn ask(log: &Log, node: NodeId, request: ReportCall) -> Option<NodeReport> {
+    let call = ServiceCall { what: Some(What::Report(request)), ..ServiceCall::default() };
+    let answer = log.call(node, call.encode_to_vec().into(), TIMEOUT).await;
+    let answer = answer.inspect_err(|error| tracing::debug!(node, %error, "a node has sent no report")).ok()?;
+    NodeReport::decode(answer).ok()
+}
+
+/// Lets this node answer when another one asks for its report.
+pub(crate) fn serve_reports(shared: &Shared) {
+    let weak = shared.downgrade();
+    shared.registry().set_reporter(Box::new(move |request| {
+        let shared = weak.upgrade();
+        Box::pin(async move {
+            let shared = shared?;
+            Some(own_report(&shared, request).await)
+        })
+    }));
+}
+
+async fn own_report(shared: &Shared, request: ReportCall) -> NodeReport {
+    let mut report = NodeReport { status: Some(node_status(shared)), diagnostics: None };
+    if let (Some(log), Some(since)) = (shared.opened(), request.elections_since) {
+        let services = shared.services();
+        let uptime = shared.life().uptime();
+        report.diagnostics = Some(shared.monitor().observations.diagnose(log, &services, uptime, since).await);
+    }
+    report
 }

@@ -13,6 +13,7 @@ mod search;
 mod sign_in;
 mod topics;
 
+pub(crate) use cluster::serve_reports;
 pub(crate) use newcomer::serve_newcomer;
 
 use crate::{
@@ -81,13 +82,12 @@ impl Site {
 
     /// All routes but those of the console.
     fn api(&self) -> Routes {
-        let admin = cluster::AdminConnection::default();
         let of_node = Routes::new()
             .merge(probes::routes(self.gauges.clone()))
             .merge(sign_in::routes())
             .merge(docs::routes())
-            .merge(cluster::routes(admin.clone()))
-            .merge(topics::routes(admin))
+            .merge(cluster::routes())
+            .merge(topics::routes())
             .merge(records::routes())
             .merge(search::routes())
             .merge(streams::routes())

@@ -1,6 +1,6 @@
 //! `/_corduroy/topics`: lists, creates and deletes topics, changes their retention, shows the offsets of their partitions, and
 //! resets a cursor (a consumer's offset, stored in the log) in all partitions of a topic.
-use super::cluster::{AdminConnection, unreachable};
+use super::cluster::cluster_status;
 use crate::{
     api::{
         entrance,
@@ -12,14 +12,14 @@ use crate::{
     program,
     security::access::{Right, consumer_of},
 };
-use axum::{extract::State, http::StatusCode};
+use axum::http::StatusCode;
 use corduroy_client::{PartitionView, TopicInfo};
 use corduroy_log::{LogError, NewTopic, Retention, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{ops::Range, time::Duration};
 
-pub(super) fn routes(connection: AdminConnection) -> Routes {
+pub(super) fn routes() -> Routes {
     let list = get(list)
         .needs(Right::Metrics)
         .summary("List topics")
@@ -70,7 +70,6 @@ pub(super) fn routes(connection: AdminConnection) -> Routes {
         .route("/_corduroy/topics/{topic}/cursors/reset", reset)
         .strict()
         .without_sessions()
-        .with_state(connection)
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -113,8 +112,8 @@ impl Topic {
     }
 }
 
-async fn list(call: Call, State(connection): State<AdminConnection>) -> Result<Json<Vec<Topic>>, Problem> {
-    let cluster = connection.admin(&call)?.cluster().await.map_err(unreachable)?;
+async fn list(call: Call) -> Result<Json<Vec<Topic>>, Problem> {
+    let cluster = cluster_status(&call).await?;
     let mut topics: Vec<Topic> =
         cluster.topics.iter().map(|topic| Topic::new(&call, topic, &cluster.partitions)).collect();
     topics.sort_by(|one, other| one.name.cmp(&other.name));
@@ -186,7 +185,6 @@ struct RetentionChange {
 
 async fn set_retention(
     call: Call,
-    State(connection): State<AdminConnection>,
     Path(name): Path<String>,
     Json(request): Json<RetentionRequest>,
 ) -> Result<Json<RetentionChange>, Problem> {
@@ -215,7 +213,7 @@ async fn set_retention(
         return Ok(Json(RetentionChange { consequences: Vec::new(), version }));
     }
 
-    let cluster = connection.admin(&call)?.cluster().await.map_err(unreachable)?;
+    let cluster = cluster_status(&call).await?;
     let listed = cluster.topics.iter().find(|listed| listed.id == topic.id);
     let listed = listed.ok_or_else(|| LogError::UnknownTopic(name.clone()))?;
     let sentences = data_loss::of_retention(&cluster, listed, new);

@@ -32,7 +32,9 @@ pub use self::{
 };
 
 use corduroy_client::{Admin, ClusterStatus, Error, MoveView, NodeView, PartitionView, ServiceView};
-use corduroy_proto::v1::{ClockStatus, GetDiagnosticsRequest, NodeDiagnostics, NodeStatusResponse, ViewStatus};
+use corduroy_proto::v1::{
+    ClockStatus, GetDiagnosticsRequest, NodeDiagnostics, NodeReport, NodeStatusResponse, ViewStatus,
+};
 use futures::future::{join, join_all};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -43,6 +45,8 @@ use std::{
 
 /// Elections of this time are part of the status.
 pub(crate) const RECENT: Duration = Duration::from_hours(1);
+/// Why a node that runs has no diagnostics.
+const LOG_NOT_OPEN: &str = "its log is not open yet";
 
 /// The status of all reachable nodes, collected from each of them.
 #[derive(Default)]
@@ -223,6 +227,21 @@ impl ClusterReport {
         Ok(ClusterReport::new(cluster, answers, unix_micros(SystemTime::now())))
     }
 
+    /// The cluster according to the reports that a node has collected from its peers. `now`: in microseconds since 1970.
+    pub(crate) fn from_reports(reports: Vec<NodeReport>, now: u64) -> Self {
+        let mut answers = Answers::default();
+        for NodeReport { status, diagnostics } in reports {
+            let Some(status) = status else { continue };
+            match diagnostics {
+                Some(diagnostics) => answers.diagnostics.push(diagnostics),
+                None => _ = answers.failures.insert(status.node, LOG_NOT_OPEN.to_owned()),
+            }
+            answers.statuses.push(status);
+        }
+
+        ClusterReport::new(ClusterStatus::from_answers(&answers.statuses), answers, now)
+    }
+
     /// The cluster as one node sees it without asking the others. Those that it is connected to count as ready: they report on
     /// themselves. `diagnostics` is `None` until its log is open. `now`: in microseconds since 1970.
     pub(crate) fn of_node(status: NodeStatusResponse, diagnostics: Option<NodeDiagnostics>, now: u64) -> Self {
@@ -236,7 +255,7 @@ impl ClusterReport {
         // It knows nothing of the partitions of which it has no replica.
         cluster.partitions.retain(|partition| !partition.replicas.is_empty());
 
-        let failure = diagnostics.is_none().then(|| (status.node, "its log is not open yet".to_owned()));
+        let failure = diagnostics.is_none().then(|| (status.node, LOG_NOT_OPEN.to_owned()));
         let answers = Answers {
             statuses: vec![status],
             diagnostics: Vec::from_iter(diagnostics),
@@ -299,6 +318,12 @@ impl ClusterReport {
         let views = self.views_of(node.id).iter().map(to_view).collect();
         Node { member: node.into(), version: &node.version, zone: &node.zone, voter: node.is_voter, clock, views }
     }
+}
+
+/// The time of a node, or that of the other nodes if its clock is wrong. Ages are measured against it.
+pub(crate) fn cluster_time(own: SystemTime, clock: Option<ClockStatus>) -> SystemTime {
+    let ahead = clock.filter(|clock| clock.wrong).and_then(|clock| clock.ahead).unwrap_or(0);
+    UNIX_EPOCH + Duration::from_micros(unix_micros(own).saturating_add_signed(ahead.saturating_neg()))
 }
 
 pub(crate) fn unix_micros(time: SystemTime) -> u64 {

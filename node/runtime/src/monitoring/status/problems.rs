@@ -56,7 +56,7 @@ impl ClusterReport {
             (None, Some(_), _) => return None,
             (None, None, Some(witness)) => (
                 format!("node {id} does not answer, but node {} still has a connection to it", witness.node),
-                "its process hangs or is paused, or its admin port is out of reach or refuses these credentials",
+                "its process hangs or is paused, or its answer is lost. If only commands say so, its admin port is out of reach or refuses these credentials",
             ),
             (None, None, None) => (
                 format!("node {id} does not answer"),
@@ -119,7 +119,7 @@ fn report_if_leaderless(view: &PartitionView) -> Option<Finding> {
         (Some(_), _) => return None,
         (None, Some(node)) => (
             format!("{topic}/{partition} has no leader that answers: a replica follows node {node}"),
-            "that node is down, or its admin port is out of reach from here",
+            "that node is down, or out of reach from here",
         ),
         (None, None) => (
             format!("{topic}/{partition} has no leader"),

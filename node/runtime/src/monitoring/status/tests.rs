@@ -304,6 +304,32 @@ fn detour_right_after_a_start_is_no_warning_but_is_waited_for() {
 }
 
 #[test]
+fn reports_of_peers_give_the_same_health_as_the_admin_ports() {
+    for &condition in Condition::ALL {
+        let reports = Reports::with(condition);
+        let report_of = |status: &NodeStatusResponse| NodeReport {
+            status: Some(status.clone()),
+            diagnostics: reports.0.diagnostics.iter().find(|seen| seen.node == status.node).cloned(),
+        };
+
+        let collected = ClusterReport::from_reports(reports.0.statuses.iter().map(report_of).collect(), NOW);
+        assert_eq!(conditions(&collected), conditions(&reports.of_cluster()), "{condition:?}");
+    }
+}
+
+#[test]
+fn node_with_a_wrong_clock_measures_ages_by_the_other_clocks() {
+    let time = |ahead: i64, wrong: bool| {
+        let own = UNIX_EPOCH + Duration::from_micros(NOW);
+        unix_micros(cluster_time(own, Some(ClockStatus { ahead: Some(ahead), wrong })))
+    };
+
+    assert_eq!(time(48 * HOUR as i64, true), NOW - 48 * HOUR);
+    assert_eq!(time(-48 * HOUR as i64, true), NOW + 48 * HOUR);
+    assert_eq!(time(1000, false), NOW);
+}
+
+#[test]
 fn silent_node_with_connections_is_not_called_stopped() {
     assert!(Reports::with(Condition::NodeDown).text().contains("\n  start it; "));
 
