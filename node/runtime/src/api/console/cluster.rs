@@ -122,6 +122,8 @@ struct Topic {
 struct Roles {
     leads: usize,
     follows: usize,
+    /// The node has replicas, and does not answer.
+    is_unknown: bool,
 }
 
 pub(super) async fn page(request: PageRequest) -> Response {
@@ -185,9 +187,9 @@ impl Page {
         findings
     }
 
-    /// The CSS class for the state of a node.
+    /// The CSS class for the present state of a node.
     fn node_class(&self, node: &Node) -> &'static str {
-        self.findings_of(node).first().map_or("good", |finding| severity_class(finding))
+        self.findings_of(node).into_iter().find(|finding| !finding.is_past()).map_or("good", severity_class)
     }
 }
 
@@ -228,8 +230,12 @@ impl Topic {
 
 fn roles_of(node: &Node, partitions: &[Partition]) -> Roles {
     let hosted = partitions.iter().filter(|partition| partition.replicas.contains(&node.id));
+    if node.pid.is_none() {
+        return Roles { leads: 0, follows: 0, is_unknown: hosted.count() > 0 };
+    }
+
     let leads = hosted.clone().filter(|partition| partition.leader == Some(node.id)).count();
-    Roles { leads, follows: hosted.count() - leads }
+    Roles { leads, follows: hosted.count() - leads, is_unknown: false }
 }
 
 #[cfg(test)]
@@ -260,9 +266,16 @@ mod tests {
             ];
             assert_eq!(expected.iter().find(|text| !page.contains(*text)), None, "{page}");
 
-            let at_fault = report.health().conditions[0].nodes.len();
+            let finding = &report.health().conditions[0];
+            let at_fault = if finding.is_past() { 0 } else { finding.nodes.len() };
             assert_eq!(page.matches(r#"class="state good">ready"#).count(), 3 - at_fault, "{page}");
         }
+    }
+
+    #[test]
+    fn node_that_does_not_answer_has_no_known_role() {
+        let page = render(&Reports::with(Condition::NodeDown).of_cluster());
+        assert!(page.contains(r#"<span class="quiet">unknown</span>"#), "{page}");
     }
 
     /// The offsets are those that another node has reported.

@@ -22,7 +22,9 @@ pub(super) struct Findings<'a> {
 /// The findings of one condition.
 struct FindingGroup<'a> {
     first: &'a Finding,
-    all: Vec<&'a Finding>,
+    shown: Vec<&'a Finding>,
+    /// On the first page, the faults that are over, except the latest one.
+    folded: Vec<&'a Finding>,
     /// Each advice once.
     advice: Vec<&'a str>,
 }
@@ -33,7 +35,10 @@ impl<'a> Findings<'a> {
             let mut advice: Vec<&str> = all.iter().map(|finding| finding.advice.as_str()).collect();
             advice.retain(|advice| !advice.is_empty());
             advice.dedup();
-            FindingGroup { first: all[0], all: all.to_vec(), advice }
+
+            let is_folded = self.page == Page::Nodes && all[0].is_past();
+            let (shown, folded) = all.split_at(if is_folded { 1 } else { all.len() });
+            FindingGroup { first: all[0], shown: shown.to_vec(), folded: folded.to_vec(), advice }
         };
         self.health.findings_on(self.page).chunk_by(|one, other| one.condition == other.condition).map(group).collect()
     }

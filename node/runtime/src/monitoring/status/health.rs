@@ -87,6 +87,11 @@ impl Finding {
         Finding { condition, severity, nodes: BTreeSet::new(), text: text.into(), advice: in_hints(advice) }
     }
 
+    /// Whether it is about a fault that is over.
+    pub(crate) fn is_past(&self) -> bool {
+        self.condition == Condition::LeaderFailed
+    }
+
     /// Adds a node that is at fault.
     pub(super) fn on(mut self, node: u64) -> Self {
         self.nodes.insert(node);

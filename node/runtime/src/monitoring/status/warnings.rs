@@ -228,7 +228,7 @@ impl Diagnostics {
         Some(Finding::new(Condition::BackupFailed, text, "remove the cause, and run `corduroy backup DIR` again"))
     }
 
-    /// The nodes that have lost leaderships by a fault.
+    /// The nodes that have lost leaderships by a fault, the latest fault first.
     fn failed_leaders(&self) -> Vec<Finding> {
         let mut faults = BTreeMap::<_, Vec<&Election>>::new();
         for election in self.elections.iter().filter(|election| election.reason().is_some_and(ElectionReason::is_fault))
@@ -236,6 +236,8 @@ impl Diagnostics {
             faults.entry((election.previous.unwrap_or_default(), &election.reason)).or_default().push(election);
         }
 
+        let mut faults = Vec::from_iter(faults);
+        faults.sort_by(|(_, one), (_, other)| other[0].at.cmp(&one[0].at));
         faults.into_iter().map(|((node, _), elections)| self.report_lost_leaderships(node, &elections)).collect()
     }
 
