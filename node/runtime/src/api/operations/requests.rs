@@ -93,6 +93,8 @@ pub(crate) struct RequestJson {
     pub omitted: Vec<String>,
     /// What has not happened yet, also after an answer. Only `why` fills it.
     pub waits_for: Vec<String>,
+    /// The ids of the dead letters for which it waits. Only `why` fills it.
+    pub dead_letters: Vec<String>,
 }
 
 async fn list(call: Call, Query(query): Query<ListQuery>) -> Result<Json<ListJson>, Problem> {
@@ -243,6 +245,7 @@ impl RequestJson {
             result: Value::Null,
             omitted: Vec::new(),
             waits_for: Vec::new(),
+            dead_letters: Vec::new(),
         };
         if let Progress::AnswerOnly(answer) = progress {
             request.name = "Request (name not kept)".into();

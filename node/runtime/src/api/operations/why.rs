@@ -156,6 +156,7 @@ fn summary(payloads: &mut Payloads<'_>, request: &Request) -> RequestJson {
         outcome: request.outcome.name().into(),
         seconds: request.ended().map(|time| seconds_between(request.began(), time)),
         waits_for: waits_for(request),
+        dead_letters: dead_letter_ids(request),
         ..RequestJson::new(payloads, &main.step, request.began(), &main.progress)
     };
 
@@ -204,6 +205,22 @@ fn waits_for(request: &Request) -> Vec<String> {
         }
     }
     texts
+}
+
+fn dead_letter_ids(request: &Request) -> Vec<String> {
+    let mut ids = Vec::new();
+    for StoryStep { step, pending, .. } in &request.steps {
+        for pending in pending {
+            if let Pending::Letter { id, .. } = pending {
+                ids.push(dead_letters::id_of(&partition_of(step), *id));
+            }
+        }
+    }
+
+    ids.sort();
+    ids.dedup();
+    ids.truncate(MAX_LISTED);
+    ids
 }
 
 fn timer_text(at: &ServicePartition<'_>, timer: &pb::Timer) -> String {
