@@ -25,6 +25,7 @@ use prost::Message as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::time::{Duration, SystemTime};
+use tokio::runtime::Handle;
 
 /// Timeout for a node to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -100,15 +101,14 @@ async fn ask(log: &Log, node: NodeId, request: ReportCall) -> Option<NodeReport>
     NodeReport::decode(answer).ok()
 }
 
-/// Lets this node answer when another one asks for its report.
+/// Lets this node answer when another one asks for its report. The report is made on the runtime of the ports, so that it does not delay
+/// the threads of the log.
 pub(crate) fn serve_reports(shared: &Shared) {
     let weak = shared.downgrade();
+    let runtime = Handle::current();
     shared.registry().set_reporter(Box::new(move |request| {
-        let shared = weak.upgrade();
-        Box::pin(async move {
-            let shared = shared?;
-            Some(own_report(&shared, request).await)
-        })
+        let task = weak.upgrade().map(|shared| runtime.spawn(async move { own_report(&shared, request).await }));
+        Box::pin(async move { task?.await.ok() })
     }));
 }
 
