@@ -274,7 +274,15 @@ mod tests {
 
     #[test]
     fn node_that_does_not_answer_has_no_known_role() {
-        let page = render(&Reports::with(Condition::NodeDown).of_cluster());
+        let json = r#"{
+            "nodes": [{"id": 2, "state": "active", "partitions": 1, "http": "b:8000", "ready": false}],
+            "partitions": [{"topic": "orders", "partition": 2, "replicas": [2], "startOffset": 0, "endOffset": 0}],
+            "pendingMoves": 0, "moves": [], "verdict": "not-healthy", "summary": "", "conditions": [], "unknown": []
+        }"#;
+        let cluster = serde_json::from_str(json).expect("valid");
+        let page = Page::new(cluster, &Diagnostics::default()).render().expect("a page");
+
+        assert!(page.contains("no leader for partition 2<") && !page.contains("follows"), "{page}");
         assert!(page.contains(r#"<span class="quiet">unknown</span>"#), "{page}");
     }
 
