@@ -22,7 +22,7 @@ Examples:
   corduroy requests --service seats --outcome waiting
 
 JSON: {\"requests\":[{\"outcome\",\"reason\",\"seconds\",\"name\",\"id\",\"at\",\"service\",\"key\",\"principal\",\"input\",\"result\",\
-\"omitted\",\"waitsFor\"}],\"searchedSince\",\"searchedPartitions\",\"unreadablePartitions\",\"gaps\"}. searchedSince is null if the \
+\"omitted\",\"waitsFor\",\"deadLetters\"}],\"searchedSince\",\"searchedPartitions\",\"unreadablePartitions\",\"gaps\"}. searchedSince is null if the \
 partitions that can be read were searched to their beginning. gaps says why requests may be missing.")]
 pub(super) struct Args {
     /// Only requests to this service.
