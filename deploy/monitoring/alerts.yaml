@@ -92,6 +92,14 @@ groups:
           summary: "Two nodes reach each other only through a third one"
           description: "`status` names the link. Without any route between them, CorduroyNodeDown fires instead."
 
+      - alert: CorduroyReplicaStalled
+        expr: max by (job) (corduroy_condition{condition="replica-stalled"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A replica on a running node lacks entries, and takes none"
+          description: "`status` names the node and a partition. Stop no other node until this has ended."
+
       - alert: CorduroyPartitionsMove
         expr: max by (job) (corduroy_condition{condition="partitions-move"}) > 0
         for: 2h

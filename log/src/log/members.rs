@@ -14,10 +14,11 @@ use crate::{
 use corduroy_proto::{
     Consistency, Removal,
     v1::{
-        NodeLeaves, NodeStays, ServiceBuild, SourceOffsetRequest, TimingMismatch, WithoutNode, cluster_event::Event,
-        peer_request, peer_response,
+        NodeLeaves, NodeStays, ServiceBuild, SourceOffsetRequest, StalledReplicas, TimingMismatch, WithoutNode,
+        cluster_event::Event, peer_request, peer_response,
     },
 };
+use std::collections::BTreeMap;
 
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,6 +102,27 @@ impl Log {
             }
         }
         mismatches
+    }
+
+    /// By peer, the replicas that lack entries of partitions led by this node, and have taken none for some seconds. That includes
+    /// those of peers that are down.
+    #[doc(hidden)]
+    pub fn stalled_replicas(&self) -> Vec<StalledReplicas> {
+        let mut peers = BTreeMap::<NodeId, StalledReplicas>::new();
+
+        // A partition becomes quiet only when all of its replicas have all entries.
+        for partition in self.inner.hosted.awake() {
+            for (peer, time) in partition.stalled_followers() {
+                let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+                let stalled = peers.entry(peer).or_insert_with(|| StalledReplicas { peer, ..Default::default() });
+                stalled.replicas += 1;
+                if millis > stalled.stalled_millis {
+                    stalled.partition = partition.name();
+                    stalled.stalled_millis = millis;
+                }
+            }
+        }
+        peers.into_values().collect()
     }
 
     /// The partitions led by this node whose replicas are being moved. If it leads `_cluster/0`, also those that should

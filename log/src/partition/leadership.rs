@@ -7,7 +7,7 @@
 //! still makes every decision. This module only controls when.
 use super::{Core, Partition, leader_changes::LeaderEnd};
 use crate::{
-    id::{LogId, NodeId, Term, Vote},
+    id::{LogId, NodeId, PartitionId, Term, Vote},
     raft,
     vitals::VoterSets,
     world::Instant,
@@ -272,6 +272,18 @@ impl Partition {
     pub(crate) fn takes_entries(&self, follower: NodeId) -> bool {
         let limit = self.core.stall_limit();
         lock(&self.leadership().lagging).get(&follower).is_none_or(|lag| lag.since.elapsed() <= limit)
+    }
+
+    /// At the leader: the followers that do not [take entries](Partition::takes_entries), each with the time without progress. The learners
+    /// of a move are left out, because they may copy a snapshot for long. Those of the cluster map stay for good, so they count.
+    pub(crate) fn stalled_followers(&self) -> BTreeMap<NodeId, Duration> {
+        let limit = self.core.stall_limit();
+        let voters = self.voters();
+        let is_lasting = |node: NodeId| voters.contains(node) || self.id() == PartitionId::CLUSTER;
+
+        let lagging = lock(&self.leadership().lagging);
+        let times = lagging.iter().map(|(node, lag)| (*node, lag.since.elapsed()));
+        times.filter(|(node, time)| *time > limit && is_lasting(*node)).collect()
     }
 
     /// Whether this leader should let another replica try, because no majority takes its entries (R68).

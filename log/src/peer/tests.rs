@@ -117,6 +117,38 @@ fn link_that_drops_large_packets_is_bypassed() {
 }
 
 #[test]
+fn replica_that_lacks_one_entry_is_stalled_until_it_gets_it() {
+    with_cluster(1, 3, async |sim, cluster| {
+        let stalled_peers = || {
+            let reports = [1, 2, 3].into_iter().flat_map(|node| cluster.log(node).unwrap().stalled_replicas());
+            Vec::from_iter(reports.map(|stalled| stalled.peer))
+        };
+        use_for(8 * SECOND, cluster, &[1, 2, 3]).await;
+        assert!(stalled_peers().is_empty(), "busy replicas are not stalled");
+        sim.sleep(15 * SECOND).await;
+        assert!(stalled_peers().is_empty(), "idle replicas are not stalled");
+
+        let mut infos = cluster.log(1).unwrap().partitions().into_iter().map(|partition| partition.info());
+        let info = infos.find(|info| &*info.topic == TOPIC).unwrap();
+        let partition = info.partition;
+        let leader = info.leader.unwrap();
+        let follower = leader % 3 + 1;
+        sim.hold_entries(follower);
+        let append = move |log: Log| async move { append_and_read(&log, partition).await };
+        cluster.on(leader, append).await.expect("the node lives");
+
+        sim.sleep(2 * SECOND).await;
+        assert!(stalled_peers().is_empty(), "a short delay is no stall");
+        sim.sleep(8 * SECOND).await;
+        assert!(stalled_peers().contains(&follower));
+
+        sim.release_entries(follower);
+        sim.sleep(30 * SECOND).await;
+        assert!(stalled_peers().is_empty());
+    });
+}
+
+#[test]
 fn nodes_stay_ready_when_their_link_heals() {
     with_cluster(1, 3, async |sim, cluster| {
         sim.cut(1, 2);

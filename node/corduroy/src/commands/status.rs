@@ -44,7 +44,7 @@ aheadMillis is the difference between the clock of the node and the median of th
 A partition of a service has processed the records below offset in partition source of topic. space is plenty, low (appends are refused) \
 or full. The state of a view is opening, rebuilding, following or failing; behind counts records.")]
 pub(super) struct Args {
-    /// Wait until there is no problem, no partition moves, and no link is broken. At most for TIME, if it is given.
+    /// Wait until there is no problem, no partition moves, no replica is stalled, and no link is broken. At most for TIME, if it is given.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Option<Duration>>,
     /// Exit with 1 also if there are only warnings.

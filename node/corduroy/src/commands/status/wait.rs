@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the cluster must be settled. A change that was made just now is not known to all nodes yet.
 const SETTLED_FOR: Duration = Duration::from_millis(500);
 
-/// Waits until there is no problem, nothing moves, and no link is broken. Returns the report that shows this.
+/// Waits until there is no problem, nothing moves, no replica is stalled, and no link is broken. Returns the report that shows this.
 ///
 /// # Errors
 /// The cluster has not settled within `limit`, or it refuses the request.

@@ -125,6 +125,7 @@ impl Observations {
             is_development: self.is_development,
             disconnected: log.disconnected_peers().into_keys().collect(),
             unplaced_replicas: registry.unplaced_replicas(log),
+            stalled_replicas: log.stalled_replicas(),
             damage: damage.unrepaired.into_iter().next(),
             repaired_entries: damage.repaired,
             failed_loops: registry.failed_loops(),

@@ -153,6 +153,8 @@ conditions! {
     Held "held" Warning Nodes;
     /// Two running nodes have no direct connection.
     BrokenLink "broken-link" Warning Nodes;
+    /// A replica on a running node lacks entries, and has taken none for some seconds.
+    ReplicaStalled "replica-stalled" Warning Nodes;
     /// Partitions are being moved to other nodes.
     PartitionsMove "partitions-move" Warning Nodes;
     /// Partitions have fewer replicas than they should have.
@@ -234,6 +236,7 @@ conditions! {
 impl Condition {
     /// Whether it is unsafe to stop another node while this holds. `status --wait` waits for the end of these.
     pub(super) fn is_unsettled(self) -> bool {
-        self.severity() == Severity::Problem || matches!(self, Condition::BrokenLink | Condition::PartitionsMove)
+        self.severity() == Severity::Problem
+            || matches!(self, Condition::BrokenLink | Condition::ReplicaStalled | Condition::PartitionsMove)
     }
 }

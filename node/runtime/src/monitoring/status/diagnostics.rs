@@ -78,6 +78,8 @@ pub struct NodeState {
     pub disconnected: Vec<u64>,
     /// Replicas of the cluster for which there is no node.
     pub unplaced_replicas: u32,
+    /// Of the partitions that it leads, by peer.
+    pub stalled_replicas: Vec<StalledReplicas>,
     /// The first damaged place on its disk that is not repaired.
     pub damage: Option<String>,
     /// Damaged entries that it has fetched from other nodes since its start.
@@ -108,6 +110,20 @@ pub struct NodeState {
     pub time_ahead: Option<TimeAhead>,
     /// The other members whose heartbeats are too rare for its election timeout.
     pub timing_mismatches: Vec<TimingMismatch>,
+}
+
+/// The replicas on a peer that lack entries, and have taken none for some seconds.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct StalledReplicas {
+    /// Id of the peer.
+    pub peer: u64,
+    /// Their number.
+    pub replicas: u64,
+    /// The one that has waited longest, such as `orders/2`.
+    pub partition: String,
+    /// For how long that one has made no progress.
+    pub seconds: f64,
 }
 
 /// A member whose heartbeat interval is more than half of the election timeout of another node.
@@ -656,6 +672,7 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             is_development: state.is_development,
             disconnected: state.disconnected,
             unplaced_replicas: state.unplaced_replicas,
+            stalled_replicas: state.stalled_replicas.into_iter().map(StalledReplicas::from).collect(),
             damage: state.damage,
             repaired_entries: state.repaired_entries,
             failed_loops: state.failed_loops,
@@ -672,6 +689,12 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             time_ahead: state.time_ahead.map(time_ahead),
             timing_mismatches: state.timing_mismatches.into_iter().map(TimingMismatch::from).collect(),
         }
+    }
+}
+
+impl From<v1::StalledReplicas> for StalledReplicas {
+    fn from(v1::StalledReplicas { peer, replicas, partition, stalled_millis }: v1::StalledReplicas) -> Self {
+        StalledReplicas { peer, replicas, partition, seconds: stalled_millis as f64 / 1e3 }
     }
 }
 

@@ -24,7 +24,7 @@ pub use self::{
     diagnostics::{
         Backup, BrokenLink, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, LargeAggregate,
         MissingSource, NearLimit, NodeState, OtherFiles, PartitionMismatch, PausedConsumer, ResourceUsage,
-        ServiceBacklog, StageLatency, StoppedService, TimeAhead, TimingMismatch, TopicUsage,
+        ServiceBacklog, StageLatency, StalledReplicas, StoppedService, TimeAhead, TimingMismatch, TopicUsage,
     },
     gaps::ClientPort,
     health::{Finding, Gap, Health, Subject, Verdict, show_findings, show_gaps},

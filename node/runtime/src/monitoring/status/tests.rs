@@ -65,6 +65,10 @@ fn backup(age_hours: u64, state: BackupState) -> v1::BackupRun {
     v1::BackupRun { id: age_hours, began: NOW - age_hours * HOUR, state: state.into(), ..Default::default() }
 }
 
+fn stalled_replicas(peer: u64) -> v1::StalledReplicas {
+    v1::StalledReplicas { peer, replicas: 3, partition: "notes/0".into(), stalled_millis: 12_000 }
+}
+
 fn cursor(lag_time: Option<u64>, missed: u64) -> v1::ConsumerPosition {
     let [kind, name, topic] = ["cursor", "mailer", "notes"].map(String::from);
     v1::ConsumerPosition { kind, name, topic, lag: Some(9), lag_time, missed, ..Default::default() }
@@ -117,6 +121,7 @@ impl Reports {
 
             Condition::Held => seen.hold = Some(v1::Hold::default()),
             Condition::BrokenLink => seen.detours.push(v1::Detour { peer: 2, through: 3 }),
+            Condition::ReplicaStalled => state.stalled_replicas.push(stalled_replicas(2)),
             Condition::PartitionsMove => all.statuses.iter_mut().for_each(|status| status.pending_moves = 2),
             Condition::MissingReplicas => state.unplaced_replicas = 1,
             Condition::UnfinishedUpdate => seen.waiting_builds.push(service),
@@ -335,6 +340,21 @@ fn silent_node_with_connections_is_not_called_stopped() {
 
     let text = Reports::with(Condition::NodeDown).edit(|seen| seen.state = None).text();
     assert!(text.contains("but node 1 still has a connection to it") && !text.contains("start it"), "{text}");
+}
+
+#[test]
+fn stalled_replica_is_waited_for() {
+    let text = "node 2 lacks entries of notes/0 and of 2 other partitions, and has taken none from node 1 for 12 s";
+    assert_eq!(Reports::with(Condition::ReplicaStalled).of_cluster().health().unsettled(), [text]);
+}
+
+#[test]
+fn replicas_of_a_node_that_is_down_are_not_called_stalled() {
+    let reports = Reports::with(Condition::NodeDown).edit(|seen| {
+        seen.state.iter_mut().for_each(|state| state.stalled_replicas.push(stalled_replicas(3)));
+    });
+    assert_eq!(conditions(&reports.of_cluster()), [Condition::NodeDown]);
+    assert_eq!(conditions(&reports.of_first_node()), [Condition::NodeDown]);
 }
 
 #[test]

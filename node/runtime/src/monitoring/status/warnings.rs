@@ -2,7 +2,7 @@
 use super::{
     BrokenLink, ClusterReport, Condition, Consumer, Diagnostics, DiskUsage, Election, Finding, HeldWork, Hold,
     LargeAggregate, MissingSource, NearLimit, NodeState, PartitionMismatch, PausedConsumer, ResourceUsage,
-    ServiceBacklog, StageLatency, TimeAhead, TimingMismatch, TopicUsage, health::counted,
+    ServiceBacklog, StageLatency, StalledReplicas, TimeAhead, TimingMismatch, TopicUsage, health::counted,
 };
 use corduroy_client::{NodeView, PartitionView};
 use corduroy_log::telemetry::ElectionReason;
@@ -69,6 +69,7 @@ impl ClusterReport {
         found.extend(seen.time_ahead());
         found.extend(seen.broken_links.iter().filter(|link| !seen.is_new(link)).map(report_broken_link));
         found.extend(seen.missing_replicas());
+        found.extend(seen.nodes.iter().flat_map(|leader| self.stalled_replicas(leader)));
 
         found.extend(seen.waiting_builds.iter().map(|(node, services)| report_unfinished_update(*node, services)));
         found.extend(seen.paused_services.iter().map(String::as_str).map(report_pause));
@@ -105,6 +106,13 @@ impl ClusterReport {
             found.push(finding(format!("{}/{} waits: {reason}", moving.topic, moving.partition)));
         }
         found
+    }
+
+    /// Leaves out the replicas of nodes that are down: those have a finding already.
+    fn stalled_replicas(&self, leader: &NodeState) -> Vec<Finding> {
+        let runs = |peer: u64| self.cluster.nodes.iter().any(|node| node.id == peer && node.pid.is_some());
+        let stalled = leader.stalled_replicas.iter().filter(|stalled| runs(stalled.peer));
+        stalled.map(|stalled| report_stalled_replicas(leader.node, stalled)).collect()
     }
 
     fn delayed_retentions(&self) -> Vec<Finding> {
@@ -351,6 +359,21 @@ fn report_wrong_clock(node: u64, clock: &ClockStatus) -> Finding {
     };
     let text = format!("node {node}: its clock is {place} the other nodes': does not lead");
     Finding::new(Condition::WrongClock, text, "check NTP on its machine").on(node)
+}
+
+fn report_stalled_replicas(leader: u64, stalled: &StalledReplicas) -> Finding {
+    let StalledReplicas { peer, replicas, partition, seconds } = stalled;
+    let others = match replicas.saturating_sub(1) {
+        0 => String::new(),
+        others => format!(" and of {}", counted(others, "other partition")),
+    };
+
+    let time = show_seconds(*seconds);
+    let text =
+        format!("node {peer} lacks entries of {partition}{others}, and has taken none from node {leader} for {time}");
+    let advice = "keep the other nodes running: writes may fail without them. Check the network between the two nodes and its MTU, \
+                  and the disk and the log of the follower. If it receives a snapshot after a long absence, wait";
+    Finding::new(Condition::ReplicaStalled, text, advice).on(*peer)
 }
 
 fn report_broken_link(&BrokenLink { nodes: [one, other], through }: &BrokenLink) -> Finding {
