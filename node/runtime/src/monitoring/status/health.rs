@@ -102,14 +102,14 @@ impl Finding {
 impl Gap {
     /// Whether the answer of a page, or of its command, is incomplete because of this gap.
     fn affects(&self, page: Page) -> bool {
-        match self.subject {
-            Subject::Node => true,
-            Subject::Link | Subject::Port => page == Page::Nodes,
-            Subject::Consumers => matches!(page, Page::Nodes | Page::Consumers),
-            Subject::Disks => matches!(page, Page::Nodes | Page::Disks),
-            // A disk to which nothing is written delays nobody.
-            Subject::Latency => page == Page::Latency,
-        }
+        let own_page = match self.subject {
+            Subject::Node => return true,
+            Subject::Link | Subject::Port => Page::Nodes,
+            Subject::Consumers => Page::Consumers,
+            Subject::Disks => Page::Disks,
+            Subject::Latency => Page::Latency,
+        };
+        page == own_page || page == Page::Nodes
     }
 }
 
@@ -119,7 +119,7 @@ impl Health {
         findings.sort_by_key(|finding| finding.condition);
         let count = |severity| findings.iter().filter(|finding| finding.severity == severity).count() as u64;
         let ready = format!("{} ready, and every partition has a leader", counted(nodes as u64, "node"));
-        let has_gaps = unknown.iter().any(|gap| gap.affects(Page::Nodes));
+        let has_gaps = !unknown.is_empty();
 
         let (verdict, summary) = match (count(Severity::Problem), count(Severity::Warning)) {
             (0, 0) if has_gaps => (Verdict::Healthy, format!("healthy, as far as known: {ready}")),
@@ -142,7 +142,7 @@ impl Health {
         self.conditions.iter().filter(|finding| page == Page::Nodes || finding.condition.page() == page).collect()
     }
 
-    /// What a page could not see.
+    /// What a page could not see. The first page has all gaps, as the JSON does.
     pub fn gaps_on(&self, page: Page) -> Vec<&Gap> {
         self.unknown.iter().filter(|gap| gap.affects(page)).collect()
     }

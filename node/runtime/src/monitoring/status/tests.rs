@@ -291,12 +291,21 @@ fn unknown_lag_and_short_measurements_are_not_plainly_healthy() {
     let expected = "healthy, as far as known: 3 nodes ready, and every partition has a leader
 
 incomplete: the lag of cursor \"mailer\" is unknown
+incomplete: too little was written in the last minute to judge the disk of nodes 1, 2, 3
 incomplete: the growth of the disk is unknown until a minute after the start, on nodes 1, 2, 3
 ";
     assert_eq!(reports.text(), expected);
 
     let of_latency = show_gaps(&reports.of_cluster().health().gaps_on(Page::Latency));
     assert!(of_latency.contains("to judge the disk of nodes 1, 2, 3"), "{of_latency}");
+}
+
+#[test]
+fn idle_disk_alone_qualifies_the_verdict_but_fails_nothing() {
+    let report = Reports::healthy().edit(|seen| seen.latencies.clear()).of_cluster();
+    let health = report.health();
+    assert!(health.summary.starts_with("healthy, as far as known: "), "{health}");
+    assert!(health.passes(true) && health.unsettled().is_empty());
 }
 
 #[test]
