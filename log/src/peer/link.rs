@@ -106,6 +106,8 @@ struct State {
     accepted: bool,
     /// Why there is no connection, as text.
     trouble: Option<String>,
+    /// Whether `trouble` is a failed handshake with a process that runs.
+    is_rejected: bool,
     /// Run id of the process that last accepted this node.
     run: Option<u64>,
 }
@@ -124,17 +126,29 @@ pub(crate) struct ConnectError {
     pub(crate) text: String,
     /// Whether the peer's machine refused the connection: no process listens there.
     refused: bool,
+    /// Whether a process has answered, and one side does not accept the other.
+    is_rejected: bool,
+}
+
+impl ConnectError {
+    fn rejected(text: String) -> Self {
+        ConnectError { text, refused: false, is_rejected: true }
+    }
 }
 
 impl From<String> for ConnectError {
     fn from(text: String) -> Self {
-        ConnectError { text, refused: false }
+        ConnectError { text, refused: false, is_rejected: false }
     }
 }
 
 impl From<NetError> for ConnectError {
     fn from(error: NetError) -> Self {
-        ConnectError { text: error.to_string(), refused: matches!(error, NetError::Refused(_)) }
+        ConnectError {
+            text: error.to_string(),
+            refused: matches!(error, NetError::Refused(_)),
+            is_rejected: matches!(error, NetError::Rejected(_)),
+        }
     }
 }
 
@@ -198,6 +212,12 @@ impl Link {
             (None, Some(trouble)) => Some(trouble.clone()),
             (None, None) => Some("connecting".into()),
         }
+    }
+
+    /// Why the last attempt to connect has failed, if that was in a handshake with a process that runs.
+    pub(super) fn rejection(&self) -> Option<String> {
+        let state = self.state();
+        state.trouble.clone().filter(|_| state.is_rejected)
     }
 
     /// Sends the one heartbeat for all quiet (idle) groups. Returns the groups that cannot be quiet at the peer. `None`: it does
@@ -264,7 +284,7 @@ impl Link {
                     if began.elapsed() > STABLE_AFTER {
                         pause = Duration::ZERO;
                     }
-                    trouble
+                    ConnectError::from(trouble)
                 }
                 Err(trouble) => {
                     self.report_refusal(&trouble);
@@ -275,15 +295,21 @@ impl Link {
                         let error = &trouble.text;
                         tracing::warn!(count, peer, %error, "cannot connect to a peer (error: the last one)");
                     }
-                    trouble.text
+                    trouble
                 }
             };
 
-            tracing::debug!(peer = self.peer(), purpose = ?self.purpose, %trouble, "cannot connect to peer");
-            self.state().trouble = Some(trouble);
+            self.record_trouble(trouble);
             world::select2(route_change, self.wait_before_retry(pause, &mut last_early_retry)).await;
             pause = (pause * 2).clamp(RETRY_MIN, RETRY_MAX);
         }
+    }
+
+    fn record_trouble(&self, ConnectError { text, is_rejected, .. }: ConnectError) {
+        tracing::debug!(peer = self.peer(), purpose = ?self.purpose, trouble = %text, "cannot connect to peer");
+        let mut state = self.state();
+        state.trouble = Some(text);
+        state.is_rejected = is_rejected;
     }
 
     /// Pauses before the next attempt. A call from the peer ends the pause early, but only once per `RETRY_MAX`, so
@@ -398,7 +424,8 @@ pub(crate) async fn connect(
     let timeout = world::timeout(HANDSHAKE_TIMEOUT, router.connect(to, purpose));
     let mut connection = timeout.await.map_err(|_| String::from("connecting timed out"))??;
     if let Some(other) = connection.peer.filter(|proven| *proven != peer) {
-        return Err(format!("node {other} is at the address of node {peer}: check the configured addresses").into());
+        let text = format!("node {other} is at the address of node {peer}: check the configured addresses");
+        return Err(ConnectError::rejected(text));
     }
 
     let hello = handshake_packet(Body::Hello(directory.hello(peer)));
@@ -411,11 +438,11 @@ pub(crate) async fn connect(
             Ok(()) => Ok(PeerConnection { connection, run: welcome.run }),
             Err(HandshakeError::Refused(refused)) => {
                 tracing::error!(peer, address = %to.peer, detail = %refused.detail, "a peer failed the handshake");
-                Err(refused.detail.into())
+                Err(ConnectError::rejected(refused.detail))
             }
             Err(HandshakeError::Disk(error)) => Err(error.to_string().into()),
         },
-        Ok(Body::Refused(refused)) => Err(handle_refusal(directory, peer, &refused).into()),
+        Ok(Body::Refused(refused)) => Err(ConnectError::rejected(handle_refusal(directory, peer, &refused))),
         Ok(_) => Err(String::from("unexpected response to the handshake").into()),
         Err(error) => Err(error.to_string().into()),
     }

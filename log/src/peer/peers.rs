@@ -161,6 +161,11 @@ impl Peers {
         self.links().iter().map(|(node, links)| (*node, trouble(*node, &links.consensus))).collect()
     }
 
+    /// The peers at whose addresses a process answers but the handshake fails, each with the reason.
+    pub(crate) fn rejections(&self) -> Vec<(NodeId, String)> {
+        self.links().iter().filter_map(|(node, links)| Some((*node, links.consensus.rejection()?))).collect()
+    }
+
     /// Why the link for entries is not connected.
     pub(crate) fn bulk_trouble(&self, node: NodeId) -> Option<String> {
         self.bulk(node)?.trouble()

@@ -27,6 +27,9 @@ pub enum NetError {
     /// No response, or an invalid one. This says nothing about the process there.
     #[error("unreachable: {0}")]
     Unreachable(String),
+    /// A process answers, but the TLS handshake fails: for example, it has another cluster key.
+    #[error("rejected: {0}")]
+    Rejected(String),
     /// An open connection was lost.
     #[error("connection lost: {0}")]
     Lost(String),

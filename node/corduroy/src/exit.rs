@@ -135,7 +135,7 @@ impl From<Error> for Failure {
                 ". Free some space on that disk, or enlarge it. No restart is needed. `corduroy status` shows all disks"
             }
             Error::Unreachable(ref why) if why.contains(&NotSignedIn::Unavailable.to_string()) => {
-                ": add --cluster-key FILE. If this lasts, a majority of the nodes is down"
+                ": add --cluster-key FILE. If this lasts, this node does not reach a majority, and `corduroy status` with that option says why"
             }
             Error::Unreachable(_) => {
                 ". `corduroy up` starts a cluster on this machine; --help shows how to connect to another one"

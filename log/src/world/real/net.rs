@@ -111,7 +111,10 @@ impl Net for RealNet {
                     _ => unreachable(error),
                 })?;
                 stream.set_nodelay(true).map_err(unreachable)?;
-                self.open(Box::new(stream), node).await.map_err(unreachable)
+                self.open(Box::new(stream), node).await.map_err(|error| match error.kind() {
+                    io::ErrorKind::InvalidData => NetError::Rejected(format!("{address}: {error}")),
+                    _ => unreachable(error),
+                })
             };
 
             let connection = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| {
@@ -272,9 +275,10 @@ async fn exchange_preface(mut stream: Box<dyn ByteStream>, peer: Option<ProvenPe
         Ok(_) if received == *PREFACE => Ok(connection(stream, peer)),
         Ok(_) => Err(io::Error::other("the other side is no node")),
         // In TLS 1.3, the handshake ends for the caller before the other node has checked its certificate.
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(io::Error::other(format!(
-            "it refused this node ({error}): do both have the same cluster key? Its log has the reason"
-        ))),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(io::Error::new(
+            error.kind(),
+            format!("it refused this node ({error}): do both have the same cluster key? Its log has the reason"),
+        )),
         Err(error) => Err(error),
     }
 }

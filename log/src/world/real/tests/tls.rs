@@ -71,7 +71,8 @@ async fn strangers_get_nothing_and_the_listener_goes_on() {
     ];
     for (stranger, dialled, reason) in strangers {
         let error = within(stranger.connect(dialled, &address, Purpose::Bulk)).await.unwrap_err();
-        assert!(matches!(&error, NetError::Unreachable(text) if text.contains(&address)), "{error}");
+        assert_eq!(matches!(error, NetError::Rejected(_)), reason != "unreachable", "{error}");
+        assert!(error.to_string().contains(&address), "{error}");
         assert!(error.to_string().contains(reason), "expected {reason:?}: {error}");
     }
     // A client of the cluster has no certificate.

@@ -124,6 +124,9 @@ impl Observations {
             uptime: micros(uptime),
             is_development: self.is_development,
             disconnected: log.disconnected_peers().into_keys().collect(),
+            failed_handshakes: Vec::from_iter(
+                log.failed_handshakes().into_iter().map(|(peer, error)| v1::FailedHandshake { peer, error }),
+            ),
             unplaced_replicas: registry.unplaced_replicas(log),
             stalled_replicas: log.stalled_replicas(),
             damage: damage.unrepaired.into_iter().next(),

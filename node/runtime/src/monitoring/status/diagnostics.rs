@@ -76,6 +76,8 @@ pub struct NodeState {
     pub is_development: bool,
     /// The peers that it does not reach on any route.
     pub disconnected: Vec<u64>,
+    /// Those of them at whose addresses a process answers, each with the error of the handshake.
+    pub failed_handshakes: BTreeMap<u64, String>,
     /// Replicas of the cluster for which there is no node.
     pub unplaced_replicas: u32,
     /// Of the partitions that it leads, by peer.
@@ -671,6 +673,7 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             uptime_seconds: state.uptime / 1_000_000,
             is_development: state.is_development,
             disconnected: state.disconnected,
+            failed_handshakes: state.failed_handshakes.into_iter().map(|failed| (failed.peer, failed.error)).collect(),
             unplaced_replicas: state.unplaced_replicas,
             stalled_replicas: state.stalled_replicas.into_iter().map(StalledReplicas::from).collect(),
             damage: state.damage,

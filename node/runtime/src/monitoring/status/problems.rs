@@ -48,6 +48,7 @@ impl ClusterReport {
     fn report_if_down(&self, node: &NodeView) -> Option<Finding> {
         let id = node.id;
         let witness = self.witness_of(id);
+        let nodes = &self.diagnostics.nodes;
 
         let (text, advice) = match (node.replaced_by, node.pid, witness) {
             (Some(successor), ..) => {
@@ -57,6 +58,10 @@ impl ClusterReport {
             (None, None, Some(witness)) => (
                 format!("node {id} does not answer, but node {} still has a connection to it", witness.node),
                 "its process hangs or is paused, or its answer is lost. If only commands say so, its admin port is out of reach or refuses these credentials",
+            ),
+            (None, None, None) if let Some(failure) = nodes.iter().find_map(|other| other.failed_handshake(id)) => (
+                format!("node {id} does not answer, and {failure}"),
+                "a process runs at its address, so starting it does not help. Correct this cause; the logs of both nodes say more",
             ),
             (None, None, None) => (
                 format!("node {id} does not answer"),
@@ -91,6 +96,14 @@ impl ClusterReport {
             (format!("is {}", disk.space), "enlarge the disk, or set a retention")
         };
         Some(Finding::new(Condition::DiskFull, format!("node {id} refuses appends: its disk {cause}"), advice).on(id))
+    }
+}
+
+impl NodeState {
+    /// Why this node and a peer that runs do not accept each other, as a clause.
+    pub(super) fn failed_handshake(&self, peer: u64) -> Option<String> {
+        let error = self.failed_handshakes.get(&peer)?;
+        Some(format!("the handshake of node {} with node {peer} fails: {error}", self.node))
     }
 }
 

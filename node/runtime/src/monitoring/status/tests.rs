@@ -352,6 +352,21 @@ fn silent_node_with_connections_is_not_called_stopped() {
 }
 
 #[test]
+fn failed_handshake_is_named_whether_or_not_the_node_answers() {
+    let refuse = |seen: &mut NodeDiagnostics| {
+        for state in seen.state.iter_mut().filter(|_| seen.node != 3) {
+            state.disconnected = vec![3];
+            state.failed_handshakes = vec![v1::FailedHandshake { peer: 3, error: "another key".into() }];
+        }
+    };
+    for reports in [Reports::with(Condition::NodeDown), Reports::healthy()] {
+        let text = reports.edit(refuse).text();
+        assert!(text.contains("the handshake of node 1 with node 3 fails: another key\n"), "{text}");
+        assert!(!text.contains("start it"), "{text}");
+    }
+}
+
+#[test]
 fn stalled_replica_is_waited_for() {
     let text = "node 2 lacks entries of notes/0 and of 2 other partitions, and has taken none from node 1 for 12 s";
     assert_eq!(Reports::with(Condition::ReplicaStalled).of_cluster().health().unsettled(), [text]);

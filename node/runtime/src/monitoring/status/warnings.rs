@@ -67,7 +67,12 @@ impl ClusterReport {
         found.extend(seen.nodes.iter().flat_map(report_timing_mismatches));
         found.extend(seen.missing_sources());
         found.extend(seen.time_ahead());
-        found.extend(seen.broken_links.iter().filter(|link| !seen.is_new(link)).map(report_broken_link));
+        found.extend(
+            seen.broken_links
+                .iter()
+                .filter(|link| !seen.is_new(link))
+                .map(|link| report_broken_link(link, &seen.nodes)),
+        );
         found.extend(seen.missing_replicas());
         found.extend(seen.nodes.iter().flat_map(|leader| self.stalled_replicas(leader)));
 
@@ -376,10 +381,13 @@ fn report_stalled_replicas(leader: u64, stalled: &StalledReplicas) -> Finding {
     Finding::new(Condition::ReplicaStalled, text, advice).on(*peer)
 }
 
-fn report_broken_link(&BrokenLink { nodes: [one, other], through }: &BrokenLink) -> Finding {
+fn report_broken_link(&BrokenLink { nodes: [one, other], through }: &BrokenLink, nodes: &[NodeState]) -> Finding {
+    let failure = |from: u64, to: u64| nodes.iter().find(|state| state.node == from)?.failed_handshake(to);
     let effect = match through {
         Some(third) => format!("their traffic goes through node {third}"),
-        None => "they do not reach each other".to_owned(),
+        None => {
+            failure(one, other).or_else(|| failure(other, one)).unwrap_or_else(|| "they do not reach each other".into())
+        }
     };
     let text = format!("the link between nodes {one} and {other} is broken: {effect}");
     let advice = "both nodes run. Check the network, its MTU and the firewalls between their peer ports. Until then, keep the other nodes running";
