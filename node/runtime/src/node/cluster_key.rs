@@ -30,6 +30,7 @@ pub(crate) async fn watch(monitor: Arc<Monitor>, security: Arc<Security>) -> Res
         let loaded = spawn_blocking(move || ClusterKey::load(&path)).await?;
         let now = SystemTime::now();
         security.update(loaded, now);
+        monitor.observations.set_key_fingerprint(security.key().fingerprint());
 
         let left = security.key().expires().duration_since(now);
         expires.set(left.map_or_else(|late| -late.duration().as_secs_f64(), |left| left.as_secs_f64()));

@@ -65,6 +65,7 @@ pub(crate) struct Observations {
     /// The uptime at the last error of each kind.
     errors: Mutex<BTreeMap<&'static str, Duration>>,
     key_problem: Mutex<Option<String>>,
+    key_fingerprint: Mutex<Option<String>>,
     process: Mutex<ProcessState>,
     refusals: Mutex<RecentRefusals>,
     /// The node runs without a cluster key.
@@ -92,6 +93,11 @@ impl Observations {
     /// Remembers an error that leaves no other trace. `what`: its kind, as a clause.
     pub(crate) fn note_error(&self, what: &'static str, uptime: Duration) {
         lock(&self.errors).insert(what, uptime);
+    }
+
+    /// Remembers which cluster key is in use.
+    pub(crate) fn set_key_fingerprint(&self, fingerprint: String) {
+        *lock(&self.key_fingerprint) = Some(fingerprint);
     }
 
     /// Remembers what is wrong with the cluster key or the certificate now.
@@ -127,6 +133,7 @@ impl Observations {
             failed_handshakes: Vec::from_iter(
                 log.failed_handshakes().into_iter().map(|(peer, error)| v1::FailedHandshake { peer, error }),
             ),
+            key_fingerprint: lock(&self.key_fingerprint).clone(),
             unplaced_replicas: registry.unplaced_replicas(log),
             stalled_replicas: log.stalled_replicas(),
             damage: damage.unrepaired.into_iter().next(),

@@ -78,6 +78,8 @@ pub struct NodeState {
     pub disconnected: Vec<u64>,
     /// Those of them at whose addresses a process answers, each with the error of the handshake.
     pub failed_handshakes: BTreeMap<u64, String>,
+    /// Identifies the cluster key that it uses. `None`: it has none.
+    pub key_fingerprint: Option<String>,
     /// Replicas of the cluster for which there is no node.
     pub unplaced_replicas: u32,
     /// Of the partitions that it leads, by peer.
@@ -674,6 +676,7 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             is_development: state.is_development,
             disconnected: state.disconnected,
             failed_handshakes: state.failed_handshakes.into_iter().map(|failed| (failed.peer, failed.error)).collect(),
+            key_fingerprint: state.key_fingerprint,
             unplaced_replicas: state.unplaced_replicas,
             stalled_replicas: state.stalled_replicas.into_iter().map(StalledReplicas::from).collect(),
             damage: state.damage,

@@ -367,6 +367,19 @@ fn failed_handshake_is_named_whether_or_not_the_node_answers() {
 }
 
 #[test]
+fn cluster_keys_need_attention_only_if_they_differ() {
+    let text = |keys: [&str; 3]| {
+        let mut reports = Reports::healthy();
+        for (state, key) in reports.0.diagnostics.iter_mut().flat_map(|seen| &mut seen.state).zip(keys) {
+            state.key_fingerprint = Some(key.into());
+        }
+        reports.text()
+    };
+    assert!(text(["aa", "aa", "aa"]).starts_with("healthy: "));
+    assert!(text(["aa", "aa", "bb"]).contains("different cluster keys: aa on node 1, node 2; bb on node 3\n"));
+}
+
+#[test]
 fn stalled_replica_is_waited_for() {
     let text = "node 2 lacks entries of notes/0 and of 2 other partitions, and has taken none from node 1 for 12 s";
     assert_eq!(Reports::with(Condition::ReplicaStalled).of_cluster().health().unsettled(), [text]);

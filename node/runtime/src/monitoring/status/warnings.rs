@@ -67,6 +67,7 @@ impl ClusterReport {
         found.extend(seen.nodes.iter().flat_map(report_timing_mismatches));
         found.extend(seen.missing_sources());
         found.extend(seen.time_ahead());
+        found.extend(report_if_keys_differ(&seen.nodes));
         found.extend(
             seen.broken_links
                 .iter()
@@ -364,6 +365,23 @@ fn report_wrong_clock(node: u64, clock: &ClockStatus) -> Finding {
     };
     let text = format!("node {node}: its clock is {place} the other nodes': does not lead");
     Finding::new(Condition::WrongClock, text, "check NTP on its machine").on(node)
+}
+
+/// After the first step of a rotation such nodes still accept each other. After the second one they do not.
+fn report_if_keys_differ(nodes: &[NodeState]) -> Option<Finding> {
+    let mut users = BTreeMap::<&str, Vec<String>>::new();
+    for state in nodes {
+        let Some(fingerprint) = &state.key_fingerprint else { continue };
+        users.entry(fingerprint.as_str()).or_default().push(format!("node {}", state.node));
+    }
+    if users.len() < 2 {
+        return None;
+    }
+
+    let keys = Vec::from_iter(users.iter().map(|(key, names)| format!("{key} on {}", names.join(", "))));
+    let text = format!("the nodes have different cluster keys: {}", keys.join("; "));
+    let advice = "copy the newest key to all nodes before you finish the rotation, or they will refuse each other";
+    Some(Finding::new(Condition::ClusterKey, text, advice))
 }
 
 fn report_stalled_replicas(leader: u64, stalled: &StalledReplicas) -> Finding {
