@@ -177,7 +177,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A loop of a service, a projection or a call of a webhook has failed in the last two minutes"
+          summary: "A loop of a service or a projection has failed in the last two minutes"
           description: "`status` names the cause, and what helps."
 
       - alert: CorduroyRecentErrors
@@ -209,6 +209,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A webhook is paused, by an operator or by its receiver"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyConsumerFails
+        expr: max by (job) (corduroy_condition{condition="consumer-fails"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A call of a webhook has failed, and is not delivered yet"
           description: "`status` names the cause, and what helps."
 
       - alert: CorduroyConsumerMissedRecords

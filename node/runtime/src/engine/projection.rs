@@ -411,6 +411,8 @@ pub struct ConsumerOffset {
     pub offset: u64,
     /// `None`: it runs. Otherwise `status` warns.
     pub pause: Option<ConsumerPause>,
+    /// The error of an attempt that has failed, and is still to be repeated. While there is one, `status` warns.
+    pub failure: Option<String>,
 }
 
 /// Why a consumer processes nothing until it is resumed.

@@ -204,9 +204,6 @@ impl Functions {
             },
             _ => no_call(Outcome::Skipped, String::new()),
         };
-        if response.outcome == Outcome::Failed {
-            services.loops().record_failure(format!("a call of webhook {}", job.key));
-        }
 
         let tried = Tried {
             call,

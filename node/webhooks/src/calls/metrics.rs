@@ -48,7 +48,7 @@ impl CallMetrics {
 /// The number of calls without a final result, for each subscription.
 pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
     let Metric { name, help, .. } = WAITING_CALLS;
-    let gauge = |Backlog { subscription, calls }| Gauge {
+    let gauge = |Backlog { subscription, calls, .. }| Gauge {
         name,
         help,
         labels: BTreeMap::from([("subscription", subscription.id)]),
@@ -60,7 +60,7 @@ pub(crate) async fn gauges(services: Services) -> Vec<Gauge> {
 /// The first undelivered offset of each subscription, in each partition that it reads.
 pub(crate) async fn consumers(services: Services) -> Vec<ConsumerOffset> {
     let mut all = Vec::new();
-    for Backlog { subscription, calls } in backlogs(&services).await.unwrap_or_default() {
+    for Backlog { subscription, calls, failure } in backlogs(&services).await.unwrap_or_default() {
         let pause = pause_of(&subscription);
         let Subscription { id, cursors, .. } = subscription;
         all.extend(cursors.into_iter().map(|cursor| ConsumerOffset {
@@ -70,6 +70,7 @@ pub(crate) async fn consumers(services: Services) -> Vec<ConsumerOffset> {
             partition: cursor.partition,
             topic: cursor.topic,
             pause: pause.clone(),
+            failure: failure.clone(),
         }));
     }
     all
@@ -94,6 +95,8 @@ fn first_undelivered(cursor: &Cursor, pending: &[Call]) -> u64 {
 struct Backlog {
     subscription: Subscription,
     calls: Vec<Call>,
+    /// The result of a failed call that is still to be repeated.
+    failure: Option<String>,
 }
 
 /// Empty unless this node makes the calls.
@@ -101,8 +104,10 @@ async fn backlogs(services: &Services) -> Result<Vec<Backlog>, LogError> {
     let mut backlogs = Vec::new();
     if services.log()?.partition(Webhook::NAME, 0)?.leader_term().is_some() {
         for subscription in state::subscriptions(services).await?.value {
-            let calls = state::pending_calls(services, &subscription.id).await?;
-            backlogs.push(Backlog { subscription, calls });
+            let groups = state::groups(services, &subscription.id).await?;
+            let failure = groups.iter().find(|group| group.failed > 0).map(|group| group.result.clone());
+            let calls = groups.into_iter().flat_map(|group| group.calls).collect();
+            backlogs.push(Backlog { subscription, calls, failure });
         }
     }
     Ok(backlogs)

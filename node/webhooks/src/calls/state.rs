@@ -42,8 +42,13 @@ pub(crate) async fn group(services: &Services, key: &str) -> Result<Group, LogEr
     Ok(as_group(services.get::<Webhook>(key, Consistency::Stale).await?.value))
 }
 
+/// The groups of a subscription.
+pub(crate) async fn groups(services: &Services, id: &str) -> Result<Vec<Group>, LogError> {
+    let groups = services.scan::<Webhook>(0, &group_prefix(id), "", PAGE, Consistency::Stale).await?.value;
+    Ok(groups.rows.into_iter().map(|row| as_group(Some(row.state))).collect())
+}
+
 /// The calls in the groups of a subscription.
 pub(crate) async fn pending_calls(services: &Services, id: &str) -> Result<Vec<Call>, LogError> {
-    let groups = services.scan::<Webhook>(0, &group_prefix(id), "", PAGE, Consistency::Stale).await?.value;
-    Ok(groups.rows.into_iter().flat_map(|row| as_group(Some(row.state)).calls).collect())
+    Ok(groups(services, id).await?.into_iter().flat_map(|group| group.calls).collect())
 }

@@ -132,29 +132,33 @@ fn first_call_and_its_retry_have_the_trace_of_their_event() {
     });
 }
 
-/// `status` warns of each loop that has failed lately.
+/// `status` warns of a consumer with a failure, also in the pauses between its attempts.
 #[test]
-fn failed_call_counts_as_a_failed_loop_for_two_minutes() {
+fn webhook_has_a_failure_until_its_failed_call_is_delivered() {
     ServiceSim::seed(1).run(async |sim| {
         let receiver = Receiver::new(sim, true);
         let cluster = cluster(sim, &receiver, false).await;
-        let failures_after = async |pause| {
-            append(&cluster, "a").await;
+        let fails_after = async |pause: Duration| {
             sim.sleep(pause).await;
 
-            let mut names = BTreeSet::new();
+            let mut offsets = Vec::new();
             for node in cluster.logs().running() {
-                let found = cluster.on(node, async |services| services.loops().failed_loops()).await;
-                names.extend(found.expect("the node runs"));
+                let found = cluster.on(node, async |services| super::consumers(services.clone()).await).await;
+                offsets.extend(found.expect("the node runs"));
             }
-            Vec::from_iter(names)
+            offsets.iter().any(|offset| offset.failure.is_some())
         };
 
-        assert_eq!(failures_after(3 * SECOND).await, [""; 0]);
+        append(&cluster, "a").await;
+        assert!(!fails_after(3 * SECOND).await);
+
         receiver.well.store(false, Ordering::Relaxed);
-        assert_eq!(failures_after(3 * SECOND).await, [format!("a call of webhook {ID}")]);
+        append(&cluster, "a").await;
+        assert!(fails_after(3 * SECOND).await);
+        assert!(fails_after(125 * SECOND).await);
+
         receiver.well.store(true, Ordering::Relaxed);
-        assert_eq!(failures_after(125 * SECOND).await, [""; 0]);
+        assert!(!fails_after(RETRY[4]).await);
     });
 }
 

@@ -215,6 +215,14 @@ pub(super) fn paused(offsets: &[ConsumerOffset]) -> Vec<PausedConsumer> {
     paused.collect()
 }
 
+/// The consumers that repeat a failed attempt, each once, as clauses. A paused one repeats nothing.
+pub(super) fn failing(offsets: &[ConsumerOffset]) -> Vec<String> {
+    let running = offsets.iter().filter(|read| read.pause.is_none());
+    let failures = running.filter_map(|read| Some(((read.kind, &read.name), read.failure.as_ref()?)));
+    let failing = BTreeMap::from_iter(failures).into_iter();
+    failing.map(|((kind, name), error)| format!("{kind} {name} has failed, and is retried: {error}")).collect()
+}
+
 fn to_position(ConsumerOffset { kind, name, topic, partition, offset, .. }: ConsumerOffset) -> ConsumerPosition {
     ConsumerPosition { kind: kind.into(), name, topic, source: partition, offset, ..Default::default() }
 }
@@ -249,6 +257,7 @@ async fn of_cursors(partition: &Partition, members: &[NodeId], subscribers: &[Su
             partition: info.partition,
             offset,
             pause: None,
+            failure: None,
         })
     };
 

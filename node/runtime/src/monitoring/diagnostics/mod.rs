@@ -140,6 +140,7 @@ impl Observations {
             repaired_entries: damage.repaired,
             failed_loops: registry.failed_loops(),
             paused_consumers: consumers::paused(of_program),
+            failing_consumers: consumers::failing(of_program),
             recent_errors: errors.keys().map(|what| (*what).to_owned()).collect(),
             key_problem: lock(&self.key_problem).clone(),
             directory_problem,

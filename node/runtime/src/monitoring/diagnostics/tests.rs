@@ -179,6 +179,7 @@ fn paused_consumer_and_its_deleted_topic_are_warnings_at_once() {
             partition,
             offset: 0,
             pause: Some(pause.clone()),
+            failure: Some("410 Gone".into()),
         };
         vec![offset(0), offset(1)]
     }

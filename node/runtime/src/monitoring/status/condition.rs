@@ -173,7 +173,7 @@ conditions! {
     EffectFails "effect-fails" Warning Timers;
     /// A timer or an effect has been due for five minutes.
     TimersLate "timers-late" Warning Timers;
-    /// A loop of a service, a projection or a call of a webhook has failed in the last two minutes.
+    /// A loop of a service or a projection has failed in the last two minutes.
     LoopFails "loop-fails" Warning Nodes;
     /// A request was answered with 500, or a webhook has missed events, in the last ten minutes.
     RecentErrors "recent-errors" Warning Errors;
@@ -183,6 +183,8 @@ conditions! {
     MissingSource "missing-source" Warning Services;
     /// A webhook is paused, by an operator or by its receiver.
     ConsumerPaused "consumer-paused" Warning Consumers;
+    /// A call of a webhook has failed, and is not delivered yet.
+    ConsumerFails "consumer-fails" Warning Consumers;
     /// Records were deleted before a consumer read them.
     ConsumerMissedRecords "consumer-missed-records" Warning Consumers;
     /// A consumer is five minutes behind.

@@ -92,6 +92,8 @@ pub struct NodeState {
     pub failed_loops: Vec<String>,
     /// The paused ones of the consumers that its program runs, such as webhooks.
     pub paused_consumers: Vec<PausedConsumer>,
+    /// The consumers of its program that repeat a failed attempt, as clauses.
+    pub failing_consumers: Vec<String>,
     /// The kinds of errors of the last ten minutes, as texts.
     pub recent_errors: Vec<String>,
     /// What is wrong with its cluster key or its certificate.
@@ -683,6 +685,7 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             repaired_entries: state.repaired_entries,
             failed_loops: state.failed_loops,
             paused_consumers: state.paused_consumers.into_iter().map(paused).collect(),
+            failing_consumers: state.failing_consumers,
             recent_errors: state.recent_errors,
             key_problem: state.key_problem,
             directory_problem: state.directory_problem,

@@ -140,6 +140,7 @@ impl Reports {
             }
             Condition::MissingSource => state.missing_sources.push(v1::MissingSource::default()),
             Condition::ConsumerPaused => state.paused_consumers.push(v1::PausedConsumer::default()),
+            Condition::ConsumerFails => state.failing_consumers.push("webhook 7 has failed, and is retried".into()),
             Condition::ConsumerMissedRecords => seen.consumers.push(cursor(Some(0), 4)),
             Condition::ConsumerBehind => seen.consumers.push(cursor(Some(HOUR), 0)),
             Condition::SlowDisk => seen.latencies = vec![stage("sync", 2, 180)],

@@ -81,6 +81,7 @@ impl ClusterReport {
         found.extend(seen.paused_services.iter().map(String::as_str).map(report_pause));
         found.extend(seen.backlogs.iter().flat_map(|backlog| report_backlog(backlog, seen.waits(&backlog.service))));
         found.extend(seen.paused_consumers());
+        found.extend(seen.failing_consumers());
         found.extend(seen.late_consumers());
         found.extend(seen.large_aggregates.iter().map(report_large_aggregate));
         found.extend(seen.partition_mismatches.iter().map(report_partition_mismatch));
@@ -175,6 +176,12 @@ impl Diagnostics {
         };
         let paused = self.nodes.iter().flat_map(|state| &state.paused_consumers);
         BTreeSet::from_iter(paused).into_iter().map(finding).collect()
+    }
+
+    fn failing_consumers(&self) -> Vec<Finding> {
+        let advice = "check the system that it calls. This warning ends when all failed attempts have been repeated with success";
+        let failing = BTreeSet::from_iter(self.nodes.iter().flat_map(|state| &state.failing_consumers));
+        failing.into_iter().map(|text| Finding::new(Condition::ConsumerFails, text, advice)).collect()
     }
 
     fn time_ahead(&self) -> Option<Finding> {
@@ -286,11 +293,7 @@ fn report_node(state: &NodeState) -> Vec<Finding> {
     let mut found = Vec::new();
     for name in &state.failed_loops {
         let text = format!("node {node}: {name} has failed in the last two minutes");
-        found.push(Finding::new(
-            Condition::LoopFails,
-            text,
-            "it is tried again. The error is in the log of the node, or in the attempts of the webhook",
-        ));
+        found.push(Finding::new(Condition::LoopFails, text, "it is tried again. The error is in the log of the node"));
     }
     for error in &state.recent_errors {
         let text = format!("node {node}: {error} in the last ten minutes");
