@@ -354,6 +354,14 @@ groups:
           summary: "Only some nodes have a Kafka port"
           description: "`status` names the cause, and what helps."
 
+      - alert: CorduroySettingMismatch
+        expr: max by (job) (corduroy_condition{condition="setting-mismatch"}) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "A setting that should be equal on all nodes is not"
+          description: "`status` names the cause, and what helps."
+
       - alert: CorduroyTimingMismatch
         expr: max by (job) (corduroy_condition{condition="timing-mismatch"}) > 0
         for: 15m

@@ -12,7 +12,7 @@ use crate::{
     timing::{DiskTimeouts, Timing},
     world::OnHalt,
 };
-use corduroy_proto::v1::ServiceBuild;
+use corduroy_proto::v1::{ServiceBuild, SharedSetting};
 use std::path::PathBuf;
 
 /// A node that has joined a running cluster, as [`join`](fn@crate::join) returns it.
@@ -51,6 +51,9 @@ pub struct Config {
     /// The address of its port for Kafka clients, which the runtime serves. Empty: it has none.
     #[doc(hidden)]
     pub kafka: String,
+    /// The settings that should be equal on all nodes. The log only publishes them. The runtime sets and compares them.
+    #[doc(hidden)]
+    pub shared_settings: Vec<SharedSetting>,
     /// The services this node runs. Topics of other services get no replicas here, and lose those that they have.
     pub services: Vec<String>,
     /// The build of each of these services: the id of its executable, and its versions. The runtime sets it.
@@ -91,6 +94,7 @@ impl Config {
             listen: None,
             zone: String::new(),
             kafka: String::new(),
+            shared_settings: Vec::new(),
             services: Vec::new(),
             builds: Vec::new(),
             protocol: PROTOCOL_MAX,

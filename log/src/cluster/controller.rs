@@ -24,7 +24,7 @@ use crate::{
     wal::Identity,
     world::{self, Disk, DiskLock},
 };
-use corduroy_proto::v1::{NodeRegistered, ProtocolRaised, ServiceBuild, cluster_event::Event};
+use corduroy_proto::v1::{NodeRegistered, ProtocolRaised, ServiceBuild, SharedSetting, cluster_event::Event};
 use openraft_rt::Select2;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,6 +63,7 @@ pub(crate) struct Controller {
     address: NodeAddress,
     zone: String,
     kafka: String,
+    shared_settings: Vec<SharedSetting>,
     /// The services this node runs.
     services: Vec<String>,
     builds: Vec<ServiceBuild>,
@@ -134,6 +135,7 @@ impl Controller {
             address: own.clone(),
             zone: config.zone.clone(),
             kafka: config.kafka.clone(),
+            shared_settings: config.shared_settings.clone(),
             services: config.services.clone(),
             builds: config.builds.clone(),
             protocol: config.protocol,
@@ -454,6 +456,7 @@ impl Controller {
             incarnation: self.data().identity.incarnation.to_vec().into(),
             zone: self.zone.clone(),
             kafka: self.kafka.clone(),
+            shared_settings: self.shared_settings.clone(),
             services: self.services.clone(),
             builds: self.builds.clone(),
             protocol: self.protocol,

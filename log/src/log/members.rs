@@ -14,8 +14,8 @@ use crate::{
 use corduroy_proto::{
     Consistency, Removal,
     v1::{
-        NodeLeaves, NodeStays, ServiceBuild, SourceOffsetRequest, StalledReplicas, TimingMismatch, WithoutNode,
-        cluster_event::Event, peer_request, peer_response,
+        NodeLeaves, NodeStays, ServiceBuild, SharedSetting, SourceOffsetRequest, StalledReplicas, TimingMismatch,
+        WithoutNode, cluster_event::Event, peer_request, peer_response,
     },
 };
 use std::collections::BTreeMap;
@@ -123,6 +123,17 @@ impl Log {
             }
         }
         peers.into_values().collect()
+    }
+
+    /// The [`shared_settings`](crate::Config::shared_settings) with which each member has last started. Members that leave are omitted.
+    #[doc(hidden)]
+    pub fn shared_settings(&self) -> BTreeMap<NodeId, Vec<SharedSetting>> {
+        let controller = self.controller();
+        let map = controller.map.get();
+
+        let members = controller.members.all_in(&map).into_iter().map(|address| address.id);
+        let staying = members.filter(|id| !map.departing.contains_key(id));
+        staying.filter_map(|id| Some((id, map.registration(id)?.shared_settings.clone()))).collect()
     }
 
     /// The partitions led by this node whose replicas are being moved. If it leads `_cluster/0`, also those that should

@@ -36,6 +36,10 @@ pub(crate) struct WebhookConfig {
 
 impl WebhookConfig {
     pub(crate) fn read(reader: &mut SettingsReader, formats: Vec<BodyFormat>) -> Self {
+        reader.shared(|reader| WebhookConfig::read_keys(reader, formats))
+    }
+
+    fn read_keys(reader: &mut SettingsReader, formats: Vec<BodyFormat>) -> Self {
         let targets = reader.names("webhook.targets", Vec::new());
         if let Some(target) = targets.iter().find(|target| !is_host_pattern(target)) {
             let problem = "must be a host such as \"hooks.example.com\", \"*.example.com\" or \"10.0.0.7:8080\"";

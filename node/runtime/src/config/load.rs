@@ -75,8 +75,11 @@ impl NodeConfig {
 
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
         let mut reader = merge_sources(sources, &keys)?;
-        let node = NodeConfig::read(&mut reader);
+        let mut node = NodeConfig::read(&mut reader);
         let own = read_own(&mut reader);
+        if let Ok(node) = &mut node {
+            node.log.shared_settings = reader.shared_settings();
+        }
 
         match reader.errors.into_iter().next() {
             Some(first) => Err(first),

@@ -5,6 +5,7 @@ use super::{
     secrets,
     units::{Names, Size, Span, Switch},
 };
+use corduroy_proto::v1::SharedSetting;
 use figment::{Figment, value::Value};
 use serde::de::DeserializeOwned;
 use std::{collections::BTreeMap, fmt::Display, ops::RangeInclusive, path::Path, time::Duration};
@@ -19,6 +20,10 @@ pub struct SettingsReader {
     /// By the key of each number.
     pub(super) ranges: BTreeMap<String, NumberDescription>,
     pub(super) errors: Vec<ConfigError>,
+    /// The values in effect, as texts that are equal if the values are. Secrets and results of `get` are never here.
+    values: BTreeMap<String, String>,
+    /// The keys that should have the same value on all nodes.
+    pub(super) shared_keys: Vec<String>,
 }
 
 /// The default and the range of a number, as text.
@@ -39,8 +44,15 @@ impl SettingsReader {
     pub(super) fn new(figment: Figment) -> Self {
         let flags = figment.extract();
         let keys = FLAG_KEYS.iter().map(ToString::to_string).collect();
-        let mut reader =
-            SettingsReader { figment, flags: Flags::default(), keys, ranges: BTreeMap::new(), errors: Vec::new() };
+        let mut reader = SettingsReader {
+            figment,
+            flags: Flags::default(),
+            keys,
+            ranges: BTreeMap::new(),
+            errors: Vec::new(),
+            values: BTreeMap::new(),
+            shared_keys: Vec::new(),
+        };
 
         match flags {
             Ok(flags) => reader.flags = flags,
@@ -62,6 +74,25 @@ impl SettingsReader {
         value.deserialize().inspect_err(|error| self.refuse_type(key, error)).ok()
     }
 
+    /// Calls `read`, whose settings should be equal on all nodes: `status` warns while they differ, and shows their values.
+    /// [`secrets`](SettingsReader::secrets) and values from [`get`](SettingsReader::get) are not compared.
+    pub fn shared<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        let first = self.keys.len();
+        let settings = read(self);
+        self.shared_keys.extend_from_slice(&self.keys[first..]);
+        settings
+    }
+
+    /// The values of the shared keys, sorted by key.
+    pub(super) fn shared_settings(&self) -> Vec<SharedSetting> {
+        let shared = self.values.iter().filter(|(key, _)| self.shared_keys.contains(*key));
+        shared.map(|(key, value)| SharedSetting { key: key.clone(), value: value.clone() }).collect()
+    }
+
+    fn remember(&mut self, key: &str, value: impl Display) {
+        self.values.insert(key.to_owned(), value.to_string());
+    }
+
     /// Whether a source has a value for this key.
     pub(super) fn is_set(&self, key: &str) -> bool {
         self.figment.contains(key)
@@ -79,6 +110,7 @@ impl SettingsReader {
     {
         self.describe(key, default, &range);
         let value = self.get(key).unwrap_or(default);
+        self.remember(key, value);
         self.check(key, value, &range).unwrap_or(default)
     }
 
@@ -88,8 +120,9 @@ impl SettingsReader {
         T: Copy + DeserializeOwned + Display + PartialOrd,
     {
         self.describe(key, "none", &range);
-        let value = self.get(key)?;
-        self.check(key, value, &range)
+        let value = self.get::<T>(key);
+        self.remember(key, value.map_or_else(|| "none".to_owned(), |value| value.to_string()));
+        self.check(key, value?, &range)
     }
 
     fn describe(&mut self, key: &str, default: impl Display, range: &RangeInclusive<impl Display>) {
@@ -99,7 +132,10 @@ impl SettingsReader {
 
     /// A number of bytes, such as `"4MiB"`.
     pub fn size(&mut self, key: &str, default: u64, range: RangeInclusive<u64>) -> u64 {
-        self.number(key, Size(default), Size(*range.start())..=Size(*range.end())).0
+        let Size(bytes) = self.number(key, Size(default), Size(*range.start())..=Size(*range.end()));
+        // The text of a size is rounded.
+        self.remember(key, format!("{bytes} bytes"));
+        bytes
     }
 
     /// A time such as `"250ms"`.
@@ -114,8 +150,14 @@ impl SettingsReader {
 
     /// A list of times such as `["5s", "25s"]` or `"5s, 25s"`, each within the range.
     pub fn times(&mut self, key: &str, default: Vec<Duration>, range: RangeInclusive<Duration>) -> Vec<Duration> {
-        let Some(Names(times)) = self.get(key) else { return default };
-        times.iter().filter_map(|text| self.parse_time(key, text, &range)).collect()
+        let times: Vec<Duration> = match self.get(key) {
+            Some(Names(texts)) => texts.iter().filter_map(|text| self.parse_time(key, text, &range)).collect(),
+            None => default,
+        };
+
+        let texts = Vec::from_iter(times.iter().map(|time| Span(*time).to_string()));
+        self.remember(key, format!("{texts:?}"));
+        times
     }
 
     /// Parses an element of a list of times. Refuses one that is invalid or out of range.
@@ -127,13 +169,15 @@ impl SettingsReader {
 
     /// A list of names: `"A, B"` or `["A", "B"]`.
     pub fn names(&mut self, key: &str, default: Vec<String>) -> Vec<String> {
-        self.get(key).map_or(default, |names: Names| names.0)
+        let names = self.get(key).map_or(default, |names: Names| names.0);
+        self.remember(key, format!("{names:?}"));
+        names
     }
 
     /// Secrets, written like [`names`](SettingsReader::names). They are refused unless they are in a file that other users
     /// can neither read nor change.
     pub fn secrets(&mut self, key: &str) -> Vec<String> {
-        let values = self.names(key, Vec::new());
+        let values = self.get(key).map_or_else(Vec::new, |names: Names| names.0);
         // An empty variable has no secrets.
         if !values.is_empty()
             && let Some(problem) = secrets::refusal(self.file_of(key))
@@ -146,7 +190,9 @@ impl SettingsReader {
 
     /// Whether something is enabled. In an environment variable `1`, `yes`, `on` and their opposites are valid, too.
     pub fn switch(&mut self, key: &str, default: bool) -> bool {
-        self.get(key).and_then(|switch: Switch| switch.0).unwrap_or(default)
+        let is_on = self.get(key).and_then(|switch: Switch| switch.0).unwrap_or(default);
+        self.remember(key, is_on);
+        is_on
     }
 
     /// Whether the node runs without encryption and authentication (`insecure_dev`).

@@ -18,6 +18,26 @@ const HOUR: Duration = Duration::from_secs(3_600);
 /// 365.25 days, which errors show as `1year`.
 const YEAR: Duration = Duration::from_secs(31_557_600);
 
+/// The settings of a node that should be equal on all nodes, because the node that leads or is asked decides with its own value.
+/// Programs add theirs with [`SettingsReader::shared`].
+const SHARED_KEYS: &[&str] = &[
+    "access.max_validity",
+    "dead_letters.alert_at",
+    "dead_letters.auto_redrive",
+    "gateway.timeout",
+    "idempotency.keep",
+    "idempotency.quota",
+    "ingest.backoff",
+    "limits.batch",
+    "limits.keys",
+    "limits.partitions",
+    "limits.record",
+    "timing.election_max",
+    "timing.election_min",
+    "timing.heartbeat",
+    "timing.rule_timeout",
+];
+
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
@@ -36,6 +56,7 @@ impl NodeConfig {
         let log_file = log_file(reader);
         let security = security(reader);
         let zone = zone(reader);
+        reader.shared_keys.extend(SHARED_KEYS.iter().map(ToString::to_string));
 
         let cluster_key = reader.cluster_key()?;
         let cluster = reader.cluster(cluster_key.as_ref())?;
@@ -239,4 +260,33 @@ fn log_file(reader: &mut SettingsReader) -> Option<LogFile> {
         reader.refuse("logs.file", format!("{path:?}"), "is not the path of a file");
     }
     Some(LogFile { path, size })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use figment::Figment;
+
+    fn shared_values(figment: Figment) -> Vec<String> {
+        let mut reader = SettingsReader::new(figment);
+        let _ = NodeConfig::read(&mut reader);
+        reader.shared(|reader| (reader.switch("own.enabled", true), reader.secrets("own.secrets")));
+        reader.number("own.threads", 1, 1..=9);
+        reader.shared_settings().iter().map(|setting| format!("{} = {}", setting.key, setting.value)).collect()
+    }
+
+    #[test]
+    fn shared_settings_are_the_listed_and_marked_ones_without_secrets() {
+        let values = shared_values(Figment::from(("own.secrets", "hidden")));
+        assert_eq!(values.len(), SHARED_KEYS.len() + 1, "{values:?}");
+        assert!(values.contains(&"own.enabled = true".to_owned()), "{values:?}");
+    }
+
+    #[test]
+    fn shared_settings_are_compared_by_value_and_not_by_spelling() {
+        let defaults = shared_values(Figment::new());
+        assert_eq!(shared_values(Figment::from(("idempotency.keep", "24h"))), defaults);
+        assert_ne!(shared_values(Figment::from(("idempotency.keep", "1m"))), defaults);
+        assert_ne!(shared_values(Figment::from(("limits.record", "1025KiB"))), defaults);
+    }
 }

@@ -248,7 +248,7 @@ impl Builder {
         let mut readers = self.services.names();
         readers.retain(|name| !self.services.listens(name).is_empty());
         readers.into_iter().fold(self, |builder, name| {
-            match settings.optional_time(&format!("subscription.{name}.max_age"), AGES) {
+            match settings.shared(|settings| settings.optional_time(&format!("subscription.{name}.max_age"), AGES)) {
                 Some(max_age) => builder.max_age(name, max_age),
                 None => builder,
             }

@@ -23,6 +23,10 @@ fn ms(millis: u64) -> Duration {
 impl ShopConfig {
     /// Reads the settings of the shop.
     pub fn read(reader: &mut SettingsReader) -> Self {
+        reader.shared(ShopConfig::read_keys)
+    }
+
+    fn read_keys(reader: &mut SettingsReader) -> Self {
         let default = ShopConfig::default();
         let settings = rules(reader, default.settings);
 

@@ -5,6 +5,7 @@
 //! - `history`: the elections that it has seen and the backups that it was told of, in a file.
 //! - `process`: its open files, its memory and its data directory.
 //! - `refusals`: the causes for which it keeps refusing clients.
+//! - `shared_settings`: the settings that differ between nodes, and should not.
 //!
 //! `crate::monitoring::status` merges the answers of all nodes.
 //!
@@ -14,6 +15,7 @@ mod growth;
 mod history;
 mod process;
 mod refusals;
+mod shared_settings;
 
 pub(crate) use self::{
     history::replace_file,
@@ -152,6 +154,7 @@ impl Observations {
             lacks_kafka_port: lacks_kafka_port(log),
             time_ahead: time_ahead(log),
             timing_mismatches: log.timing_mismatches(),
+            setting_mismatches: shared_settings::mismatches(&log.shared_settings()),
         }
     }
 

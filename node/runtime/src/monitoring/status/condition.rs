@@ -219,6 +219,8 @@ conditions! {
     PartitionMismatch "partition-mismatch" Warning Services;
     /// Only some nodes have a Kafka port.
     MissingKafkaPort "missing-kafka-port" Warning Nodes;
+    /// A setting that should be equal on all nodes is not.
+    SettingMismatch "setting-mismatch" Warning Nodes;
     /// The heartbeats of one node are too rare for the election timeout of another one.
     TimingMismatch "timing-mismatch" Warning Elections;
     /// The clock of a node is wrong, so the node cannot lead.

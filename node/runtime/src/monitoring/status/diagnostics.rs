@@ -116,6 +116,8 @@ pub struct NodeState {
     pub time_ahead: Option<TimeAhead>,
     /// The other members whose heartbeats are too rare for its election timeout.
     pub timing_mismatches: Vec<TimingMismatch>,
+    /// The settings that should be equal on all nodes and are not, as clauses.
+    pub setting_mismatches: Vec<String>,
 }
 
 /// The replicas on a peer that lack entries, and have taken none for some seconds.
@@ -697,6 +699,7 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             lacks_kafka_port: state.lacks_kafka_port,
             time_ahead: state.time_ahead.map(time_ahead),
             timing_mismatches: state.timing_mismatches.into_iter().map(TimingMismatch::from).collect(),
+            setting_mismatches: state.setting_mismatches,
         }
     }
 }

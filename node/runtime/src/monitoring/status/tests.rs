@@ -161,6 +161,7 @@ impl Reports {
             Condition::MemoryLimit => state.memory = Some(v1::ResourceUsage { used: 800, limit: 1000 }),
             Condition::PartitionMismatch => seen.partition_mismatches.push(v1::PartitionMismatch::default()),
             Condition::MissingKafkaPort => state.lacks_kafka_port = true,
+            Condition::SettingMismatch => state.setting_mismatches.push("the setting `limits.record` differs".into()),
             Condition::TimingMismatch => {
                 state.timing_mismatches.push(v1::TimingMismatch {
                     peer: 2,

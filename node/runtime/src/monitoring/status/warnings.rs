@@ -65,6 +65,7 @@ impl ClusterReport {
         found.extend(seen.nodes.iter().flat_map(report_node));
         found.extend(seen.nodes.iter().flat_map(report_resources));
         found.extend(seen.nodes.iter().flat_map(report_timing_mismatches));
+        found.extend(seen.setting_mismatches());
         found.extend(seen.missing_sources());
         found.extend(seen.time_ahead());
         found.extend(report_if_keys_differ(&seen.nodes));
@@ -155,6 +156,13 @@ impl Diagnostics {
         let missing = self.nodes.iter().map(|state| state.unplaced_replicas).max().filter(|missing| *missing > 0)?;
         let text = format!("the cluster has no node for {}", counted(missing.into(), "replica"));
         Some(Finding::new(Condition::MissingReplicas, text, "add nodes, or lower the replication"))
+    }
+
+    fn setting_mismatches(&self) -> Vec<Finding> {
+        let advice =
+            "each node decides with its own value. Give all nodes the same one, and restart those that you change";
+        let mismatches = BTreeSet::from_iter(self.nodes.iter().flat_map(|state| &state.setting_mismatches));
+        mismatches.into_iter().map(|text| Finding::new(Condition::SettingMismatch, text, advice)).collect()
     }
 
     fn missing_sources(&self) -> Vec<Finding> {
