@@ -390,7 +390,7 @@ groups:
         expr: max by (job) (corduroy_condition{condition="cluster-key"}) > 0
         labels: { severity: warning }
         annotations:
-          summary: "The cluster key expires within 14 days, or its file or that of a certificate cannot be used"
+          summary: "The cluster key or `tls.certificate` expires soon or has expired, or its file cannot be used"
           description: "`status` names the cause, and what helps."
 
       # A node that was down has missed the report of a backup, so all nodes must agree.

@@ -29,6 +29,7 @@ mod key;
 mod node;
 mod own_certificate;
 mod token;
+mod validity;
 mod values;
 mod verifier;
 
@@ -43,3 +44,4 @@ pub use key::{CLUSTER_KEY, ClusterKey};
 pub use node::{NodeTls, PeerCertificate};
 pub use own_certificate::OwnCertificate;
 pub use token::Token;
+pub use validity::Validity;

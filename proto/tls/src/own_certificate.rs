@@ -1,6 +1,6 @@
 //! A certificate that the operator supplies, such as one from a public certificate authority. A node shows this *own* certificate
 //! to clients that do not know the cluster's authority, such as browsers.
-use crate::{KeyError, files::load, verifier::provider};
+use crate::{KeyError, Validity, files::load, verifier::provider};
 use rustls::{
     Error,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
@@ -22,6 +22,7 @@ pub(crate) const KNOWS_CLUSTER: &[u8] = b"corduroy-authority";
 pub struct OwnCertificate {
     chain_file: PathBuf,
     key_file: PathBuf,
+    validities: Vec<Validity>,
     pub(crate) certified: Arc<CertifiedKey>,
 }
 
@@ -36,6 +37,7 @@ impl OwnCertificate {
 
         let pem = fs::read(chain_file).map_err(|error| KeyError::Unreadable { file: chain_file.into(), error })?;
         let chain = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>().map_err(|_| no_chain())?;
+        let validities = chain.iter().map(|der| Validity::of(der)).collect::<Option<Vec<_>>>().ok_or_else(no_chain)?;
         let key =
             load(key_file, |pem| PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| KeyError::UnusableKey))?;
 
@@ -44,7 +46,17 @@ impl OwnCertificate {
             Error::NoCertificatesPresented | Error::InvalidCertificate(_) => no_chain(),
             _ => wrong(key_file, KeyError::UnusableKey),
         })?;
-        Ok(OwnCertificate { chain_file: chain_file.into(), key_file: key_file.into(), certified: Arc::new(certified) })
+        Ok(OwnCertificate {
+            chain_file: chain_file.into(),
+            key_file: key_file.into(),
+            validities,
+            certified: Arc::new(certified),
+        })
+    }
+
+    /// The validity of each certificate, in the order of the file.
+    pub fn validities(&self) -> &[Validity] {
+        &self.validities
     }
 
     /// Reads the same files again.

@@ -3,7 +3,7 @@
 use crate::{
     monitoring::{alerts::AlertKind, monitor::Monitor},
     node::signals::reload_signal,
-    security::keys::{KeyProblem, Security},
+    security::keys::{KeyProblem, Security, check_validities},
     telemetry::catalog::CERTIFICATE_EXPIRES,
 };
 use corduroy_tls::ClusterKey;
@@ -35,9 +35,11 @@ pub(crate) async fn watch(monitor: Arc<Monitor>, security: Arc<Security>) -> Res
         let left = security.key().expires().duration_since(now);
         expires.set(left.map_or_else(|late| -late.duration().as_secs_f64(), |left| left.as_secs_f64()));
 
+        let of_certificate = reload_certificate(&monitor, &security).await.err();
+        let problems = security.status(now).err().into_iter().chain(of_certificate);
+        let problem = problems.map(|problem| problem.to_string()).reduce(|one, other| format!("{one}; {other}"));
+
         // A problem that lasts is reported once.
-        let status = security.status(now).and(reload_certificate(&monitor, &security).await);
-        let problem = status.err().map(|problem| problem.to_string());
         if let Some(text) = problem.clone().filter(|_| problem != reported) {
             tracing::warn!("{text}");
             monitor.alert(AlertKind::ClusterKey, "", text, 1);
@@ -54,7 +56,7 @@ pub(crate) async fn watch(monitor: Arc<Monitor>, security: Arc<Security>) -> Res
     Ok(())
 }
 
-/// Reloads `tls.certificate`. If its files cannot be used, the node keeps its current certificate.
+/// Reloads `tls.certificate`, and checks its times. If its files cannot be used, the node keeps its current certificate.
 async fn reload_certificate(monitor: &Monitor, security: &Security) -> Result<(), KeyProblem> {
     let Some(first) = monitor.life.config.security.certificate.clone() else { return Ok(()) };
     let loaded = spawn_blocking(move || first.reload()).await.map_err(KeyProblem::ReloadPanicked)?;
@@ -62,5 +64,5 @@ async fn reload_certificate(monitor: &Monitor, security: &Security) -> Result<()
     if security.tls().set_certificate(&certificate) {
         tracing::info!("tls.certificate has changed and is in use");
     }
-    Ok(())
+    check_validities(certificate.validities(), SystemTime::now())
 }

@@ -7,7 +7,7 @@ use crate::{
     config::{ClusterKeyFile, NodeConfig},
     program,
 };
-use corduroy_tls::{ClusterKey, KeyError, NodeTls};
+use corduroy_tls::{ClusterKey, KeyError, NodeTls, Validity};
 use std::{
     collections::BTreeSet,
     path::PathBuf,
@@ -19,7 +19,7 @@ use tokio::task::JoinError;
 const DAY: Duration = Duration::from_secs(86_400);
 /// The certificate of this node is replaced when it is this old. It is valid for 30 days.
 const RENEW_AFTER: Duration = Duration::from_secs(10 * DAY.as_secs());
-/// If the authority expires in less time than this, operators are told.
+/// If the authority, a certificate or credentials expire in less time than this, operators are told.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * DAY.as_secs());
 
 /// The cluster key that a node uses now, and the TLS made from it.
@@ -50,6 +50,14 @@ pub(crate) enum KeyProblem {
     Expired { command: String },
     #[error("tls.certificate cannot be updated: {0}")]
     CertificateNotUpdated(KeyError),
+    #[error(
+        "certificate {number} in tls.certificate is not valid yet, so clients refuse it: check the clock, or replace it"
+    )]
+    CertificateNotValidYet { number: u32 },
+    #[error("certificate {number} in tls.certificate expires within {days} days: replace it")]
+    CertificateExpiresSoon { number: u32, days: u64 },
+    #[error("certificate {number} in tls.certificate has expired, so clients refuse it: replace it")]
+    CertificateExpired { number: u32 },
     #[error(transparent)]
     ReloadPanicked(JoinError),
 }
@@ -107,6 +115,30 @@ impl Security {
             Err(_) => Err(KeyProblem::Expired { command }),
         }
     }
+}
+
+/// Whether operators are told of an expiry. Something short-lived is renewed shortly before its end, so only the last quarter of its
+/// `lifetime` counts.
+pub(super) fn expires_soon(left: Duration, lifetime: Duration) -> bool {
+    left < EXPIRY_WARNING.min(lifetime / 4)
+}
+
+/// Checks the times of the certificates in `tls.certificate`. Clients need all of them, also those of intermediate authorities.
+pub(crate) fn check_validities(chain: &[Validity], now: SystemTime) -> Result<(), KeyProblem> {
+    if let Some((_, number)) = chain.iter().zip(1..).find(|(validity, _)| validity.not_after < now) {
+        return Err(KeyProblem::CertificateExpired { number });
+    }
+
+    for (&Validity { not_before, not_after }, number) in chain.iter().zip(1..) {
+        if now < not_before {
+            return Err(KeyProblem::CertificateNotValidYet { number });
+        }
+        let left = not_after.duration_since(now).unwrap_or_default();
+        if expires_soon(left, not_after.duration_since(not_before).unwrap_or_default()) {
+            return Err(KeyProblem::CertificateExpiresSoon { number, days: left.as_secs() / DAY.as_secs() + 1 });
+        }
+    }
+    Ok(())
 }
 
 /// The TLS of a node with this id.
@@ -186,6 +218,22 @@ pub(crate) mod tests {
         assert!(soon.contains("expires in ") && soon.contains("`corduroy cluster rotate cluster.key`"), "{soon}");
         let late = security.status(now + 30 * DAY).expect_err("it has expired").to_string();
         assert!(late.contains("has expired"), "{late}");
+    }
+
+    #[test]
+    fn own_certificate_is_reported_before_and_after_its_expiry() {
+        let day = |number: u32| SystemTime::UNIX_EPOCH + number * DAY;
+        let valid = |from, to| Validity { not_before: day(from), not_after: day(to) };
+        let check = |chain: &[Validity], today| check_validities(chain, day(today));
+
+        assert!(check(&[valid(10, 100)], 86).is_ok());
+        assert!(check(&[valid(10, 16)], 14).is_ok(), "a short-lived certificate is not due yet");
+        assert!(matches!(check(&[valid(10, 100)], 9), Err(KeyProblem::CertificateNotValidYet { number: 1 })));
+        assert!(matches!(check(&[valid(10, 100)], 87), Err(KeyProblem::CertificateExpiresSoon { number: 1, .. })));
+        assert!(matches!(
+            check(&[valid(10, 100), valid(0, 90)], 91),
+            Err(KeyProblem::CertificateExpired { number: 2 })
+        ));
     }
 
     #[test]

@@ -227,7 +227,7 @@ conditions! {
     WrongClock "wrong-clock" Warning Nodes;
     /// The log time of a partition is more than a minute ahead of the clocks.
     LogTimeAhead "log-time-ahead" Warning Nodes;
-    /// The cluster key expires within 14 days, or its file or that of a certificate cannot be used.
+    /// The cluster key or `tls.certificate` expires soon or has expired, or its file cannot be used.
     ClusterKey "cluster-key" Warning Nodes;
     /// There is no complete backup from the last 26 hours.
     NoRecentBackup "no-recent-backup" Warning Backups;
