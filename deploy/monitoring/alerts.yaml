@@ -393,6 +393,13 @@ groups:
           summary: "The cluster key or `tls.certificate` expires soon or has expired, or its file cannot be used"
           description: "`status` names the cause, and what helps."
 
+      - alert: CorduroyCredentialsExpire
+        expr: max by (job) (corduroy_condition{condition="credentials-expire"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A client uses credentials that have expired, or soon will"
+          description: "`status` names the cause, and what helps."
+
       # A node that was down has missed the report of a backup, so all nodes must agree.
       - alert: CorduroyNoRecentBackup
         expr: min by (job) (corduroy_condition{condition="no-recent-backup"}) > 0

@@ -32,7 +32,7 @@ impl Monitor {
     pub(crate) fn new(guard: Arc<Guard>, services: Services, metrics: Metrics) -> Self {
         Monitor {
             life: guard.life.clone(),
-            observations: Observations::new(guard.keys.is_none()),
+            observations: Observations::new(&guard),
             guard,
             services,
             metrics,

@@ -2,7 +2,7 @@
 //! the queue for the audit log, and the lease that says whether the node's copy of the access grants is current.
 use crate::{
     lifecycle::Lifecycle,
-    security::{access::AccessLease, audit::AuditQueue, keys::Security},
+    security::{access::AccessLease, audit::AuditQueue, expiring_tokens::ExpiringTokens, keys::Security},
 };
 use corduroy_tls::{ClusterKey, NodeTls};
 use std::sync::Arc;
@@ -14,11 +14,12 @@ pub(crate) struct Guard {
     pub(crate) keys: Option<Arc<Security>>,
     pub(crate) audit: Arc<AuditQueue>,
     pub(crate) lease: Arc<AccessLease>,
+    pub(crate) expiring_tokens: Arc<ExpiringTokens>,
 }
 
 impl Guard {
     pub(crate) fn new(life: Arc<Lifecycle>, keys: Option<Arc<Security>>, audit: Arc<AuditQueue>) -> Self {
-        Guard { life, keys, audit, lease: Arc::default() }
+        Guard { life, keys, audit, lease: Arc::default(), expiring_tokens: Arc::default() }
     }
 
     /// Whether clients have to sign in.

@@ -11,6 +11,9 @@ pub mod access;
 // The records of the audit log, and the queue in which they wait.
 pub mod audit;
 
+// The tokens in use that have an expiry.
+pub(crate) mod expiring_tokens;
+
 // Bundles the key, the access lease and the audit queue of a running node.
 pub(crate) mod guard;
 

@@ -34,6 +34,7 @@ use crate::{
         registry::Registry,
     },
     groups,
+    security::{expiring_tokens::ExpiringTokens, guard::Guard},
     telemetry::catalog::COMMAND_SECONDS,
 };
 use corduroy_log::{
@@ -44,7 +45,7 @@ use corduroy_proto::v1;
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -68,6 +69,7 @@ pub(crate) struct Observations {
     errors: Mutex<BTreeMap<&'static str, Duration>>,
     key_problem: Mutex<Option<String>>,
     key_fingerprint: Mutex<Option<String>>,
+    expiring_tokens: Arc<ExpiringTokens>,
     process: Mutex<ProcessState>,
     refusals: Mutex<RecentRefusals>,
     /// The node runs without a cluster key.
@@ -83,8 +85,9 @@ fn micros(time: Duration) -> u64 {
 }
 
 impl Observations {
-    pub(crate) fn new(is_development: bool) -> Self {
-        Observations { is_development, ..Observations::default() }
+    pub(crate) fn new(guard: &Guard) -> Self {
+        let expiring_tokens = guard.expiring_tokens.clone();
+        Observations { is_development: !guard.is_on(), expiring_tokens, ..Observations::default() }
     }
 
     /// Remembers the sizes of the topics and the free space, if that is due.
@@ -145,6 +148,9 @@ impl Observations {
             failing_consumers: consumers::failing(of_program),
             recent_errors: errors.keys().map(|what| (*what).to_owned()).collect(),
             key_problem: lock(&self.key_problem).clone(),
+            expiring_credentials: self
+                .expiring_tokens
+                .report(log.env().clock.now(), |token| log.access_grant_of_token(token)),
             directory_problem,
             open_files,
             inodes,

@@ -229,6 +229,8 @@ conditions! {
     LogTimeAhead "log-time-ahead" Warning Nodes;
     /// The cluster key or `tls.certificate` expires soon or has expired, or its file cannot be used.
     ClusterKey "cluster-key" Warning Nodes;
+    /// A client uses credentials that have expired, or soon will.
+    CredentialsExpire "credentials-expire" Warning Nodes;
     /// There is no complete backup from the last 26 hours.
     NoRecentBackup "no-recent-backup" Warning Backups;
     /// The last backup has failed, or is partial.

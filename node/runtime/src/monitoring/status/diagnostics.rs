@@ -98,6 +98,8 @@ pub struct NodeState {
     pub recent_errors: Vec<String>,
     /// What is wrong with its cluster key or its certificate.
     pub key_problem: Option<String>,
+    /// The credentials in use there that have expired or soon will, as clauses. At most 20.
+    pub expiring_credentials: Vec<String>,
     /// What has happened to its data directory.
     pub directory_problem: Option<String>,
     /// Its file descriptors. `None`: that is unknown, or there is no limit.
@@ -690,6 +692,7 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             failing_consumers: state.failing_consumers,
             recent_errors: state.recent_errors,
             key_problem: state.key_problem,
+            expiring_credentials: state.expiring_credentials,
             directory_problem: state.directory_problem,
             open_files: state.open_files.map(usage),
             inodes: state.inodes.map(usage),

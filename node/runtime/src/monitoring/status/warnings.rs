@@ -66,6 +66,7 @@ impl ClusterReport {
         found.extend(seen.nodes.iter().flat_map(report_resources));
         found.extend(seen.nodes.iter().flat_map(report_timing_mismatches));
         found.extend(seen.setting_mismatches());
+        found.extend(seen.expiring_credentials());
         found.extend(seen.missing_sources());
         found.extend(seen.time_ahead());
         found.extend(report_if_keys_differ(&seen.nodes));
@@ -163,6 +164,12 @@ impl Diagnostics {
             "each node decides with its own value. Give all nodes the same one, and restart those that you change";
         let mismatches = BTreeSet::from_iter(self.nodes.iter().flat_map(|state| &state.setting_mismatches));
         mismatches.into_iter().map(|text| Finding::new(Condition::SettingMismatch, text, advice)).collect()
+    }
+
+    fn expiring_credentials(&self) -> Vec<Finding> {
+        let advice = "run `corduroy access renew NAME`, and give the client the new credentials";
+        let expiring = BTreeSet::from_iter(self.nodes.iter().flat_map(|state| &state.expiring_credentials));
+        expiring.into_iter().map(|text| Finding::new(Condition::CredentialsExpire, text, advice)).collect()
     }
 
     fn missing_sources(&self) -> Vec<Finding> {

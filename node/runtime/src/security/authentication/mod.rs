@@ -76,7 +76,9 @@ fn principal_of_token(guard: &Guard, token: Option<&str>) -> Result<Principal, N
 
     let log = guard.life.opened().ok_or(NotSignedIn::Unavailable)?;
     let grant = log.access_grant_of_token(&token.hash()).ok_or(NotSignedIn::UnknownToken)?;
-    Principal::of_grant(&grant, log.env().clock.now()).ok_or(NotSignedIn::Expired)
+    let now = log.env().clock.now();
+    guard.expiring_tokens.record_use(&grant, now);
+    Principal::of_grant(&grant, now).ok_or(NotSignedIn::Expired)
 }
 
 fn principal_of_session(guard: &Guard, headers: &HeaderMap) -> Result<Principal, NotSignedIn> {
