@@ -1,11 +1,6 @@
 //! Reads from when and until when a certificate is valid (RFC 5280, section 4.1). `webpki` checks these times, but does not return them.
-use jiff::civil::{DateTime, date};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// The tag of the optional version at the start of a certificate.
-const VERSION: u8 = 0xa0;
-/// The tag of a time whose year has two digits.
-const UTC_TIME: u8 = 0x17;
+use yasna::{ASN1Result, BERReader, BERReaderSeq, Tag, tags::TAG_UTCTIME};
 
 /// The time in which a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,58 +13,40 @@ pub struct Validity {
 
 impl Validity {
     /// `None`: this is no certificate in DER.
-    pub(crate) fn of(mut der: &[u8]) -> Option<Self> {
-        let mut certificate = take_element(&mut der)?.content;
-        let mut fields = take_element(&mut certificate)?.content;
-        if fields.first() == Some(&VERSION) {
-            take_element(&mut fields)?;
-        }
-
-        // Skip the serial number, the algorithm and the issuer.
-        for _ in 0..3 {
-            take_element(&mut fields)?;
-        }
-        let mut times = take_element(&mut fields)?.content;
-        Some(Validity { not_before: take_time(&mut times)?, not_after: take_time(&mut times)? })
+    pub(crate) fn of(der: &[u8]) -> Option<Self> {
+        let read_certificate = |parts: &mut BERReaderSeq<'_, '_>| {
+            let validity = parts.next().read_sequence(read_signed_part)?;
+            skip_rest(parts).map(|()| validity)
+        };
+        yasna::parse_der(der, |reader| reader.read_sequence(read_certificate)).ok()
     }
 }
 
-/// A value in DER.
-struct Element<'a> {
-    tag: u8,
-    content: &'a [u8],
+fn read_signed_part(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Validity> {
+    // Skip the version, the serial number, the algorithm and the issuer.
+    fields.read_optional(|version| version.read_tagged(Tag::context(0), |inner| inner.read_der()))?;
+    for _ in 0..3 {
+        fields.next().read_der()?;
+    }
+
+    let validity = fields.next().read_sequence(|times| {
+        Ok(Validity { not_before: read_time(times.next())?, not_after: read_time(times.next())? })
+    })?;
+    skip_rest(fields).map(|()| validity)
 }
 
-fn take_element<'a>(input: &mut &'a [u8]) -> Option<Element<'a>> {
-    let bytes: &'a [u8] = input;
-    let (&[tag, first], rest) = bytes.split_first_chunk::<2>()?;
-    let (length, rest) = match first {
-        0..=0x7f => (usize::from(first), rest),
-        0x81..=0x83 => {
-            let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-            (digits.iter().fold(0_usize, |length, digit| (length << 8) | usize::from(*digit)), rest)
-        }
-        _ => return None,
-    };
-
-    let (content, rest) = rest.split_at_checked(length)?;
-    *input = rest;
-    Some(Element { tag, content })
+fn skip_rest(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<()> {
+    while fields.read_optional(|field| field.read_der())?.is_some() {}
+    Ok(())
 }
 
 /// A time before 1970 becomes 1970.
-fn take_time(input: &mut &[u8]) -> Option<SystemTime> {
-    let Element { tag, content } = take_element(input)?;
-    let digits = std::str::from_utf8(content).ok()?.strip_suffix('Z')?;
-    let century = match tag {
-        UTC_TIME if digits < "50" => "20",
-        UTC_TIME => "19",
-        _ => "",
+fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<SystemTime> {
+    let seconds = match reader.lookahead_tag()? {
+        TAG_UTCTIME => reader.read_utctime()?.datetime().unix_timestamp(),
+        _ => reader.read_generalized_time()?.datetime().unix_timestamp(),
     };
-
-    let time = DateTime::strptime("%Y%m%d%H%M%S", format!("{century}{digits}")).ok()?;
-    let seconds = time.duration_since(date(1970, 1, 1).at(0, 0, 0, 0)).as_secs();
-    UNIX_EPOCH.checked_add(Duration::from_secs(u64::try_from(seconds).unwrap_or_default()))
+    Ok(UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or_default()))
 }
 
 #[cfg(test)]
