@@ -45,7 +45,7 @@ const PROCESSES_GONE: CountedFields = CountedFields(&[(1, ENTRY), (2, ENTRY)]);
 const HEARTBEATS: CountedFields = CountedFields(&[(2, ENTRY)]);
 const FEED_BATCHES: CountedFields = CountedFields(&[(2, ENTRY)]);
 /// The services of a node, their builds, the replicas on which they have stopped, and its shared settings.
-const NODE: CountedFields = CountedFields(&[(7, ENTRY), (8, ENTRY), (12, ENTRY), (130, ENTRY)]);
+const NODE: CountedFields = CountedFields(&[(7, ENTRY), (8, ENTRY), (12, ENTRY), (14, ENTRY)]);
 const JOIN_REQUEST: CountedFields = CountedFields(&[(3, NODE)]);
 const JOINED: CountedFields = CountedFields(&[(2, NODE)]);
 const PEER_MESSAGE: CountedFields = CountedFields(&[
