@@ -49,8 +49,8 @@ async fn find_offset(cx: &Context, topic: &str, index: u32, timestamp: i64) -> R
 
     match timestamp {
         LATEST | EARLIEST => {
-            let Range { start, end } =
-                partition.offsets(Linearizable).await.map_err(|_| Code::NOT_LEADER_OR_FOLLOWER)?;
+            let offsets = cx.session.share().paced(Linearizable, partition.offsets(Linearizable)).await;
+            let Range { start, end } = offsets.map_err(|_| Code::NOT_LEADER_OR_FOLLOWER)?;
             Ok(Some(TimedOffset { offset: if timestamp == LATEST { end } else { start }, timestamp: -1 }))
         }
         // Kafka gives other negative numbers a meaning only in later versions, and has this answer for the earlier ones.

@@ -1,4 +1,5 @@
-//! A connection of a client. It ends if the client does not send its first bytes in time.
+//! A connection of a client. It ends if the client does not send its first bytes in time, and is not read while its
+//! [`Meter`](super::Meter) asks for a pause.
 use super::ClientConnection;
 use corduroy_tls::{ByteStream, Protocol};
 use std::{
@@ -24,6 +25,8 @@ pub struct ClientStream {
     /// Number of decrypted bytes that the client must still send before the timer `start` fires.
     missing: usize,
     start: Pin<Box<Sleep>>,
+    /// The pause before the next read. There is one at most, so that a client cannot starve.
+    pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl ClientStream {
@@ -49,15 +52,26 @@ impl ClientStream {
             Protocol::Http1 | Protocol::Kafka => 24 << 10,
             Protocol::Grpc => 96 << 10,
         });
-        ClientStream { stream, connection, missing, start: Box::pin(sleep(start_timeout)) }
+        ClientStream { stream, connection, missing, start: Box::pin(sleep(start_timeout)), pause: None }
+    }
+
+    fn poll_pause(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.pause.is_none() {
+            let length = self.connection.meter().map(|meter| meter.read_pause());
+            self.pause = length.filter(|length| !length.is_zero()).map(|length| Box::pin(sleep(length)));
+        }
+        self.pause.as_mut().map_or(Poll::Ready(()), |pause| pause.as_mut().poll(cx))
     }
 }
 
 impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_pause(cx));
+
         let before = buffer.filled().len();
         if let Poll::Ready(result) = Pin::new(&mut self.stream).poll_read(cx, buffer) {
             self.missing = self.missing.saturating_sub(buffer.filled().len() - before);
+            self.pause = None;
             self.connection.note_read();
             return Poll::Ready(result);
         }

@@ -14,7 +14,7 @@ use std::{
     io,
     net::{IpAddr, Ipv6Addr},
     sync::{
-        Arc, Mutex, MutexGuard, Weak,
+        Arc, Mutex, MutexGuard, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     task::Context,
@@ -99,6 +99,25 @@ struct State {
     is_signed_in: AtomicBool,
     usage: Mutex<Usage>,
     last_read: Mutex<Instant>,
+    /// The first client that has had a meter.
+    metered: OnceLock<MeteredClient>,
+    /// Another client has used the connection, too, so it is that of a proxy.
+    has_other_clients: AtomicBool,
+}
+
+/// Measures the processor time that one client takes on all its connections, and decides when it must pause.
+pub trait Meter: Debug + Send + Sync {
+    /// How long to wait before the next read. Zero: it may go on.
+    fn read_pause(&self) -> Duration;
+
+    /// Adds time that a server has spent on the bytes of a connection.
+    fn charge(&self, spent: Duration);
+}
+
+#[derive(Debug)]
+struct MeteredClient {
+    name: String,
+    meter: Box<dyn Meter>,
 }
 
 #[derive(Debug, Default)]
@@ -267,6 +286,8 @@ impl ClientConnection {
             is_signed_in: false.into(),
             usage: Mutex::default(),
             last_read: Mutex::new(Instant::now()),
+            metered: OnceLock::new(),
+            has_other_clients: false.into(),
         };
 
         let connection = ClientConnection(Arc::new(state));
@@ -314,6 +335,21 @@ impl ClientConnection {
     pub fn keep_while_signed_in(&self, value: Box<dyn Debug + Send>) {
         let mut usage = lock(&self.0.usage);
         usage.kept = usage.name.is_some().then_some(value);
+    }
+
+    /// Lets the meter of a client pause the reads of this connection. That ends when a second client uses the connection, because
+    /// a pause would then stop both.
+    pub fn set_meter(&self, name: &str, meter: impl FnOnce() -> Box<dyn Meter>) {
+        let first = self.0.metered.get_or_init(|| MeteredClient { name: name.to_owned(), meter: meter() });
+        if first.name != name {
+            self.0.has_other_clients.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// See [`ClientConnection::set_meter`].
+    pub fn meter(&self) -> Option<&dyn Meter> {
+        let client = self.0.metered.get().filter(|_| !self.0.has_other_clients.load(Ordering::Relaxed))?;
+        Some(&*client.meter)
     }
 
     /// Makes the connection anonymous again.

@@ -167,12 +167,9 @@ impl From<LogError> for AppendFailure {
 
 /// The start and end of each partition, or why it is down. Fails only if all partitions are down.
 pub(crate) async fn offsets_of_each(
-    log: &Log,
-    topic: &str,
-    partitions: &[u32],
-    consistency: corduroy_log::Consistency,
+    partitions: Vec<impl Future<Output = Result<Range<Offset>, LogError>>>,
 ) -> Result<Vec<Result<Range<Offset>, LogError>>, LogError> {
-    let offsets = join_all(partitions.iter().map(|partition| log.offsets(topic, *partition, consistency))).await;
+    let offsets = join_all(partitions).await;
     match offsets.first() {
         Some(Err(error)) if offsets.iter().all(Result::is_err) => Err(error.clone()),
         _ => Ok(offsets),

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     api::shared::Shared,
-    security::access::{QuotaPermit, Share},
+    security::access::{QuotaPermit, Share, charging_rest},
 };
 use corduroy_log::{Ack, LogError};
 use corduroy_proto::v1::{self, append_stream_response::Outcome};
@@ -69,7 +69,8 @@ pub(super) fn serve(
     let (answers, outgoing) = mpsc::channel(ANSWERS);
     let failed_targets = FailedTargets::default();
     let reader = Reader { shared, caller, answers, queues: HashMap::new(), failed_targets, memory: memory.clone() };
-    tokio::spawn(reader.run(requests));
+    let share = memory.share.clone();
+    tokio::spawn(charging_rest(Box::pin(reader.run(requests)), move |spent| share.charge(spent)));
     Ok(ReceiverStream::new(outgoing).inspect(move |_| memory.remove(ANSWER_BYTES)).boxed())
 }
 

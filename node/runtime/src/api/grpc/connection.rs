@@ -3,6 +3,9 @@
 //! The HTTP/2 server starts a call for every request that it can read, and a request can be as small as 13 bytes. So an
 //! unauthenticated connection is read one frame at a time: each call is then counted against the memory limit before the next
 //! one is read. Such a connection is not read at all while its client does not read the responses.
+//!
+//! After its sign-in, the time in which the server handles its frames is charged to its client. tonic owns that task, so the time is
+//! taken between two reads: the server reads until there is nothing more, unless it cannot write.
 use corduroy_log::world::real::{ClientConnection, ClientListener, ClientStream};
 use futures::{Stream, TryStreamExt as _};
 use std::{
@@ -10,7 +13,7 @@ use std::{
     mem,
     pin::Pin,
     task::{Context, Poll, ready},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -25,6 +28,8 @@ const FRAME_HEADER_LEN: usize = 9;
 const HEADERS: u8 = 1;
 /// Pause before each call but the first. Yielding is not enough: after a new call the server reads again at once.
 const CALL_PAUSE: Duration = Duration::from_millis(1);
+/// The bytes of one read never take longer. A longer time is one in which the task has not run.
+const MAX_READ_TIME: Duration = Duration::from_millis(2);
 
 /// A connection whose requests have its [`ClientConnection`] in their extensions.
 pub(super) struct Connection {
@@ -38,6 +43,8 @@ pub(super) struct Connection {
     must_yield: bool,
     pause: Option<Pin<Box<Sleep>>>,
     is_write_blocked: bool,
+    /// When the last read began, if it has returned bytes.
+    busy_since: Option<Instant>,
 }
 
 /// All connections of a listener.
@@ -50,6 +57,7 @@ pub(super) fn incoming(listener: ClientListener) -> impl Stream<Item = io::Resul
         must_yield: false,
         pause: None,
         is_write_blocked: false,
+        busy_since: None,
     })
 }
 
@@ -78,6 +86,19 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
+    /// Reads from a connection that is signed in.
+    fn poll_metered(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Some(meter) = self.client.meter() else { return Pin::new(&mut self.stream).poll_read(cx, buffer) };
+        let now = Instant::now();
+        if let Some(since) = self.busy_since.take() {
+            meter.charge(MAX_READ_TIME.min(now - since));
+        }
+
+        let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        self.busy_since = polled.is_ready().then_some(now);
+        polled
+    }
+
     /// Records whether a write is blocked. When it no longer is, wakes the task, so that reading continues.
     fn note_write<T>(&mut self, cx: &Context<'_>, result: Poll<T>) -> Poll<T> {
         if mem::replace(&mut self.is_write_blocked, result.is_pending()) && result.is_ready() {
@@ -98,7 +119,7 @@ impl Connected for Connection {
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.client.is_signed_in() {
-            return Pin::new(&mut self.stream).poll_read(cx, buffer);
+            return self.poll_metered(cx, buffer);
         }
         if self.client.is_closed() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));

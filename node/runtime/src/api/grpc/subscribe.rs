@@ -5,7 +5,7 @@ use super::{
 };
 use crate::{
     api::{reader::page, shared::Shared},
-    security::access::{QuotaPermit, Share},
+    security::access::{QuotaPermit, Share, charging_rest},
 };
 use bytes::Bytes;
 use corduroy_log::{LogError, Partition, PlacedBatch, Record};
@@ -56,7 +56,9 @@ pub(super) fn serve(
 ) -> BoxStream<'static, Result<Bytes, Status>> {
     let (answers, outgoing) = mpsc::channel(ANSWERS);
     let credit = 0_i64.saturating_add_unsigned(start.credit_bytes);
-    tokio::spawn(SubscriptionTask { shared, client, partition, answers, credit }.run(start, restore_id));
+    let share = client.caller.entrance().share();
+    let task = SubscriptionTask { shared, client, partition, answers, credit }.run(start, restore_id);
+    tokio::spawn(charging_rest(Box::pin(task), move |spent| share.charge(spent)));
     ReceiverStream::new(outgoing).boxed()
 }
 

@@ -22,6 +22,7 @@ use std::{
     task::{Context, Poll, Waker, ready},
     time::Instant,
 };
+use tokio::task::coop::poll_proceed;
 
 /// Estimated bytes of a frame in a backlog, without its data.
 const FRAME_BYTES: usize = 512;
@@ -203,9 +204,14 @@ impl<T: Unpin> Metered<T> {
             self.pause = None;
         }
 
+        // One buffer can hold many thousands of messages. tokio's budget lets other tasks run between them.
+        let budget = ready!(poll_proceed(cx));
         let began = Instant::now();
         let polled = poll(Pin::new(&mut self.inner), cx);
         share.charge(began.elapsed());
+        if polled.is_ready() {
+            budget.made_progress();
+        }
 
         // Mostly there is no pause. That needs no allocation.
         if polled.is_ready() && share.pause().now_or_never().is_none() {

@@ -498,7 +498,9 @@ impl Call {
 
     /// The offsets that a partition of a topic keeps.
     pub(crate) async fn offsets(&self, at: ServicePartition<'_>) -> Result<Range<u64>, Problem> {
-        let offsets = self.log()?.offsets(at.service, at.partition, self.consistency(at)).await;
+        let consistency = self.consistency(at);
+        let offsets = self.log()?.offsets(at.service, at.partition, consistency);
+        let offsets = self.entrance().share().paced(consistency, offsets).await;
         offsets.map_err(|error| Problem::of_read(&error, &at.to_string()))
     }
 

@@ -1,4 +1,5 @@
 //! Accepts connections and serves HTTP/1.1 on them.
+use crate::security::access::charging_rest;
 use axum::{Extension, Router};
 use corduroy_log::world::real::ClientListener;
 use futures::FutureExt as _;
@@ -43,9 +44,10 @@ pub(crate) async fn serve(
         let stop = stop.clone();
         connections.spawn(async move {
             let mut connection = pin!(connection);
+            let charge = |spent| client.meter().into_iter().for_each(|meter| meter.charge(spent));
             // An error is a problem of the client, such as a lost connection.
             tokio::select! {
-                _ = connection.as_mut() => return,
+                _ = charging_rest(connection.as_mut(), charge) => return,
                 () = client.closed() => return,
                 () = stop => connection.as_mut().graceful_shutdown(),
             }

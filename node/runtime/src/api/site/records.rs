@@ -285,7 +285,8 @@ async fn read(
         return Err(Problem::malformed("wait", format!("expected at most {MAX_WAIT_SECONDS} seconds")));
     }
 
-    let Range { start, end } = log.offsets(topic, partition, call.consistency_without_session()).await?;
+    let consistency = call.consistency_without_session();
+    let Range { start, end } = entrance.share().paced(consistency, log.offsets(topic, partition, consistency)).await?;
     let from = first_offset(&call, &path, &request, start..end).await?;
     let stored = request.restore_id.as_deref().map(parse_history).transpose()?.unwrap_or_default();
     let CurrentHistory { topic_id, restore_id } = entrance.check_position(topic, partition, from, stored)?;

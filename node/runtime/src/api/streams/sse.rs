@@ -267,7 +267,8 @@ async fn check_next_offset(log: &Log, topic: &str, partition: u32, next: u64, fi
 /// Fails if all partitions are down.
 pub async fn ends(log: &Log, topic: &str, partitions: &[u32]) -> Result<Position, Problem> {
     let now = log.env().clock.now();
-    let offsets = offsets_of_each(log, topic, partitions, Consistency::Stale).await;
+    let asked = Vec::from_iter(partitions.iter().map(|partition| log.offsets(topic, *partition, Consistency::Stale)));
+    let offsets = offsets_of_each(asked).await;
 
     let mut position = Position::default();
     for (partition, offsets) in partitions.iter().zip(offsets.map_err(|error| of_topic(topic, &error))?) {

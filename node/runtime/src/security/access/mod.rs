@@ -38,7 +38,7 @@ pub(crate) use quota::{Quota, describe_used_share, take_turns_by_owner};
 pub(crate) use rules::Rules;
 pub use rules::{Right, consumer_of};
 pub use share::{Share, Slot};
-pub(crate) use share::{Shares, Turns};
+pub(crate) use share::{Shares, Turns, charging_rest};
 pub use window::WritePermit;
 pub(crate) use window::{Write, WriteKind};
 

@@ -3,6 +3,8 @@
 //! A limit on what is in progress is not enough. One batch of 4 MiB, sent again and again, is always ahead of a client that sends
 //! one small append at a time. That client gets its throughput back only if the other one rests.
 //!
+//! A *backlog* is a large load of one name: writes or linearizable reads in flight, or a large part of the processor time.
+//!
 //! All replicas write the records of a name, so it delays the clients of other nodes, too. Each node decides for its own clients:
 //!
 //! ```text
@@ -35,6 +37,8 @@ pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 const MIN_WRITE_LOAD: usize = 4 << 10;
 /// A name with this many bytes of load has a *backlog*.
 const BACKLOG: usize = 16 * MIN_WRITE_LOAD;
+/// The load of a name that keeps the threads of a node busy.
+const BUSY_LOAD: usize = 16 * BACKLOG;
 /// A write is late after this many times its usual latency.
 const LATE: f64 = 1.2;
 /// A late write has also waited for a thread before its queue and after it, which nobody measures. So its delay counts this many times.
@@ -64,11 +68,21 @@ impl Debt {
     }
 }
 
+/// Requests with similar latencies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Lane {
+    Append,
+    Cursor,
+    Command,
+    /// The wait of a linearizable read for a majority. It is paced like a small write.
+    Read,
+}
+
 /// A write that has no answer yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flight {
     name_hash: u64,
-    lane: usize,
+    lane: Lane,
     load: usize,
     began: Instant,
 }
@@ -88,7 +102,7 @@ struct Writer {
     load: usize,
     /// For each lane, its latency when no heavier name delays it. Zero until it is known, so a name that
     /// arrives beside a flood gets a pause in which to measure it.
-    usual: [Duration; 3],
+    usual: [Duration; 4],
 }
 
 /// The backlog of one name, at this node or at others.
@@ -102,7 +116,7 @@ struct Backlog {
     ended_here: Option<Instant>,
     /// The time that it has lasted at this node since the last report.
     unreported: Duration,
-    /// Until when it may last at other nodes, by their reports.
+    /// Until when it may last, by what is known of its past.
     reported_until: Instant,
     /// The time that it has lasted at any node until `counted_until`, less the delays that the name has paid for.
     unpaid: Duration,
@@ -125,8 +139,8 @@ impl Writers {
             .map_or(Duration::ZERO, |backlog| backlog.paused_until.saturating_duration_since(now))
     }
 
-    /// Notes that a write goes to its queue. `lane`: writes of one lane have similar latencies.
-    pub(super) fn begin(&mut self, name_hash: u64, lane: usize, bytes: usize, now: Instant) -> Flight {
+    /// Notes that a write goes to its queue.
+    pub(super) fn begin(&mut self, name_hash: u64, lane: Lane, bytes: usize, now: Instant) -> Flight {
         let load = bytes.max(MIN_WRITE_LOAD);
         let writer = self.writers.entry(name_hash).or_default();
         writer.load += load;
@@ -142,7 +156,7 @@ impl Writers {
     /// Notes that a write has its answer, and charges its delay to the names that had at least twice the load.
     pub(super) fn finish(&mut self, Flight { name_hash, lane, load, began }: Flight, now: Instant) {
         let Some(writer) = self.writers.get_mut(&name_hash) else { return };
-        let usual = &mut writer.usual[lane];
+        let usual = &mut writer.usual[lane as usize];
 
         // The last write of a large batch is not a light one.
         let own_backlog = self.backlogs.get(&name_hash).filter(|backlog| backlog.end(now) > began);
@@ -173,6 +187,18 @@ impl Writers {
         self.forget_backlogs(now);
     }
 
+    /// Notes that a name has kept the threads of this node busy for the time that has just ended.
+    pub(super) fn note_busy(&mut self, name_hash: u64, lasted: Duration, now: Instant) {
+        self.forget_backlogs(now);
+
+        let backlog = self.backlogs.entry(name_hash).or_insert_with(|| Backlog::new(now));
+        backlog.note_past(BUSY_LOAD, lasted, now, now);
+        if backlog.here.is_none() {
+            backlog.unreported = MAX_WRITE_PAUSE.min(backlog.unreported + lasted);
+            backlog.ended_here = Some(now);
+        }
+    }
+
     /// The next report to the other nodes. It has backlogs that have just ended, too, because they may still be charged.
     pub(super) fn report(&mut self, now: Instant) -> pb::Backlogs {
         let backlogs = self.backlogs.iter_mut().filter_map(|(&name_hash, backlog)| {
@@ -194,7 +220,8 @@ impl Writers {
 
         let pauses = report.backlogs.iter().filter_map(|reported| {
             let backlog = self.backlogs.entry(reported.name_hash).or_insert_with(|| Backlog::new(now));
-            backlog.note_report(reported, now);
+            let end = now.checked_sub(Duration::from_micros(reported.ended_micros.into())).unwrap_or(now);
+            backlog.note_past(reported.peak as usize, Duration::from_micros(reported.lasted_micros.into()), end, now);
 
             // Not a pause that this node has only heard of. Each way between the nodes would add to it, so it might never end.
             let pause = backlog.debt.paid_at.min(backlog.paused_until).saturating_duration_since(now);
@@ -276,14 +303,13 @@ impl Backlog {
         self.counted_until = self.counted_until.max(end);
     }
 
-    fn note_report(&mut self, reported: &pb::Backlog, now: Instant) {
-        let lasted = Duration::from_micros(reported.lasted_micros.into());
+    /// Notes a part of it that is known only afterwards.
+    fn note_past(&mut self, peak: usize, lasted: Duration, end: Instant, now: Instant) {
         if lasted.is_zero() {
             return;
         }
 
-        self.grow(reported.peak as usize, now);
-        let end = now.checked_sub(Duration::from_micros(reported.ended_micros.into())).unwrap_or(now);
+        self.grow(peak, now);
         self.count(lasted, end);
         // A name without a pause will soon have its next backlog. The next report may be late.
         self.reported_until = if end < now && now < self.paused_until { end } else { now + 2 * REPORT_INTERVAL };

@@ -1,13 +1,13 @@
 //! Runs the decisions of [`pace`](super::pace): makes writes wait, and exchanges reports with the other nodes.
 //!
 //! A node sends reports only while one of its clients has a backlog. A report that is lost is not repeated: the next one replaces it.
-use super::pace::{Flight, MAX_WRITE_PAUSE, REPORT_INTERVAL, Writers};
+use super::pace::{Flight, Lane, MAX_WRITE_PAUSE, REPORT_INTERVAL, Writers};
 use corduroy_log::{Log, NodeId};
 use corduroy_proto::runtime::{self as pb, service_call};
 use prost::Message as _;
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
+    time::{Duration, Instant},
 };
 use tokio::{sync::Notify, time::sleep};
 
@@ -18,7 +18,7 @@ pub(crate) struct Pacer(Arc<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     writers: Mutex<Writers>,
-    /// Notified by each write, so that an idle node needs no timer.
+    /// Notified when a backlog may have begun, so that an idle node needs no timer.
     written: Notify,
 }
 
@@ -31,8 +31,8 @@ pub(super) struct PacedWrite {
 
 impl Pacer {
     /// Waits while the name must pause, and then counts its write. It waits only once, so that a name cannot starve.
-    pub(super) async fn begin(&self, name_hash: u64, lane: usize, bytes: usize) -> PacedWrite {
-        let pause = self.writers().pause(name_hash, Instant::now());
+    pub(super) async fn begin(&self, name_hash: u64, lane: Lane, bytes: usize) -> PacedWrite {
+        let pause = self.pause(name_hash, Instant::now());
         if !pause.is_zero() {
             sleep(pause).await;
         }
@@ -40,6 +40,17 @@ impl Pacer {
         let flight = self.writers().begin(name_hash, lane, bytes, Instant::now());
         self.0.written.notify_one();
         PacedWrite { pacer: self.clone(), flight }
+    }
+
+    /// See [`Writers::pause`].
+    pub(super) fn pause(&self, name_hash: u64, now: Instant) -> Duration {
+        self.writers().pause(name_hash, now)
+    }
+
+    /// See [`Writers::note_busy`].
+    pub(super) fn note_busy(&self, name_hash: u64, lasted: Duration, now: Instant) {
+        self.writers().note_busy(name_hash, lasted, now);
+        self.0.written.notify_one();
     }
 
     /// See [`Writers::forget`].

@@ -7,9 +7,11 @@
 //! | threads of the runtime | half of them, or all while no other client is active | it waits for a turn |
 //! | processor time | [`PROCESSOR_SHARE`] of it, while other clients are active | it pauses |
 //! | appends, changes of cursors and commands in flight | a [window](super::window) | it waits for a place |
-//! | time in which its writes delay lighter names, at any node | two fifths | it [pauses](super::pace) |
+//! | time in which its load delays lighter names, at any node | two fifths | it [pauses](super::pace) |
 //! | reads of records | [`READS`] at once | it waits for a slot |
 //! | other queries | [`QUERIES`] at once, of which one searches whole logs | it waits for a slot |
+//!
+//! While a name pauses, its connections are not read. So a pause also stops work that belongs to no request, such as frames of HTTP/2.
 //!
 //! The memory of a read or a query is known only when it has finished. So their number is limited instead.
 //!
@@ -19,15 +21,19 @@
 //! stop the other clients with its name.
 use super::{
     NotSignedIn, Pacer, Quota, QuotaPermit,
-    pace::Debt,
+    pace::{Debt, Lane, REPORT_INTERVAL},
     window::{WindowSizes, Windows, Write, WritePermit},
 };
-use corduroy_log::{Limits, LogError, world::real::ClientConnection};
+use corduroy_log::{
+    Consistency, Limits, LogError,
+    world::real::{ClientConnection, Meter},
+};
 use futures::{FutureExt as _, future::BoxFuture};
 use std::{
     cell::Cell,
     collections::HashMap,
     future::poll_fn,
+    mem::take,
     pin::pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -59,6 +65,8 @@ const ALONE_AFTER: Duration = Duration::from_millis(250);
 /// The part of the processor time that one name gets while others are active. It is below half, because the work of the log and of
 /// the kernel is not measured.
 const PROCESSOR_SHARE: f64 = 0.4;
+/// A name that takes this part of the processor time has a [backlog](super::pace).
+const BUSY_SHARE: f64 = PROCESSOR_SHARE / 2.0;
 /// A thread notices new requests only after dozens of turns. So after a turn of this length, a name leaves half of the threads free
 /// for [`ALONE_AFTER`], even if it is alone.
 const LONG_TURN: Duration = Duration::from_millis(10);
@@ -66,6 +74,8 @@ const LONG_TURN: Duration = Duration::from_millis(10);
 thread_local! {
     /// Whether this thread runs in a turn. A handler can call a router of its node, and must not wait for its own turn then.
     static IS_IN_TURN: Cell<bool> = const { Cell::new(false) };
+    /// All time of this thread that was charged to a name.
+    static CHARGED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 /// What the clients of a node share.
@@ -101,6 +111,7 @@ struct Inner {
     queries: Arc<Semaphore>,
     searches: Arc<Semaphore>,
     windows: Windows,
+    pacer: Pacer,
 }
 
 /// The processor time that a name has used.
@@ -109,6 +120,9 @@ struct Usage {
     debt: Debt,
     /// The end of its last [`LONG_TURN`].
     long_turn: Option<Instant>,
+    /// The time that it has taken since `interval_began`.
+    spent: Duration,
+    interval_began: Instant,
 }
 
 /// Tells whether several clients use a node. It needs no lock, because each turn asks it.
@@ -193,6 +207,7 @@ impl Shares {
 
         let factor = if name.is_empty() { UNNAMED_FACTOR } else { 1 };
         let name_hash = xxh3_64(name.as_bytes());
+        let now = Instant::now();
         let share = Share(Arc::new(Inner {
             name: name.into(),
             name_hash,
@@ -200,12 +215,18 @@ impl Shares {
             waits: self.waits.clone(),
             activity: self.activity.clone(),
             threads: self.threads,
-            usage: Mutex::new(Usage { debt: Debt::none(Instant::now()), long_turn: None }),
+            usage: Mutex::new(Usage {
+                debt: Debt::none(now),
+                long_turn: None,
+                spent: Duration::ZERO,
+                interval_began: now,
+            }),
             turns: (!name.is_empty()).then(|| Arc::new(Semaphore::new(self.threads))),
             reads: Arc::new(Semaphore::new(factor * READS)),
             queries: Arc::new(Semaphore::new(factor * QUERIES)),
             searches: Arc::new(Semaphore::new(factor)),
             windows: Windows::new(name_hash, self.pacer.clone(), self.windows),
+            pacer: self.pacer.clone(),
         }));
         by_name.insert(name.into(), share.clone());
         share
@@ -217,6 +238,9 @@ impl Share {
     /// its share of the port's connections, or of the memory.
     pub(crate) fn sign_in(&self, connection: &ClientConnection) -> Result<(), NotSignedIn> {
         self.0.activity.note(self.0.name_hash, Instant::now());
+        if self.0.turns.is_some() {
+            connection.set_meter(&self.0.name, || Box::new(self.clone()));
+        }
         if connection.is_signed_in() {
             return Ok(());
         }
@@ -242,6 +266,13 @@ impl Share {
     /// Waits until the name has room for a write. Fails with [`LogError::Busy`] after the timeout.
     pub(crate) async fn enter(&self, write: Write<'_>, timeout: Duration) -> Result<WritePermit, LogError> {
         self.0.windows.enter(self, write, timeout).await
+    }
+
+    /// Runs a read that waits for this consistency and does little else. A linearizable one needs a majority, so it is paced like a write.
+    pub async fn paced<F: Future>(&self, consistency: Consistency, read: F) -> F::Output {
+        let is_paced = consistency == Consistency::Linearizable && self.0.turns.is_some();
+        let _paced = if is_paced { Some(self.0.pacer.begin(self.0.name_hash, Lane::Read, 0).await) } else { None };
+        read.await
     }
 
     /// Waits until the name may read a page of records. The records must exist already.
@@ -290,12 +321,22 @@ impl Share {
     }
 
     fn add_usage(&self, spent: Duration, now: Instant) {
+        CHARGED.set(CHARGED.get() + spent);
         let mut usage = self.usage();
         if spent >= LONG_TURN {
             usage.long_turn = Some(now);
         }
         if self.0.activity.is_shared(now) {
             usage.debt.add(now - spent, spent.div_f64(PROCESSOR_SHARE * self.0.threads as f64));
+        }
+
+        usage.spent += spent;
+        let interval = now.saturating_duration_since(usage.interval_began);
+        if interval >= REPORT_INTERVAL {
+            usage.interval_began = now;
+            if take(&mut usage.spent) >= interval.mul_f64(BUSY_SHARE * self.0.threads as f64) {
+                self.0.pacer.note_busy(self.0.name_hash, interval, now);
+            }
         }
     }
 
@@ -344,6 +385,31 @@ impl Share {
         });
         task.await?
     }
+}
+
+impl Meter for Share {
+    fn read_pause(&self) -> Duration {
+        let now = Instant::now();
+        self.remaining_pause(now).min(ALONE_AFTER).max(self.0.pacer.pause(self.0.name_hash, now))
+    }
+
+    fn charge(&self, spent: Duration) {
+        self.0.activity.note(self.0.name_hash, Instant::now());
+        Share::charge(self, spent);
+    }
+}
+
+/// Runs the task of a client, and passes the time of its polls to `charge`, without the part that was charged already.
+pub(crate) async fn charging_rest<F: Future>(task: F, charge: impl Fn(Duration)) -> F::Output {
+    let mut task = pin!(task);
+    poll_fn(|cx| {
+        let began = Instant::now();
+        let before = CHARGED.get();
+        let polled = task.as_mut().poll(cx);
+        charge(began.elapsed().saturating_sub(CHARGED.get() - before));
+        polled
+    })
+    .await
 }
 
 async fn acquire(semaphore: Arc<Semaphore>) -> OwnedSemaphorePermit {
@@ -496,6 +562,24 @@ mod tests {
 
         let has_room = |share: &Share| (share.read_slot().now_or_never().is_some(), share.begin_wait(1).is_some());
         assert_eq!([&shares.of("eve"), &ada].map(has_room), [(false, false), (true, true)]);
+    }
+
+    #[test]
+    fn connection_pauses_with_its_name_unless_another_one_uses_it() {
+        let shares = with_one_thread();
+        let connection = ClientConnection::default();
+        shares.of("eve").sign_in(&connection).expect("it is signed in");
+
+        // The other name is still active in an hour.
+        shares.activity.note(1, Instant::now() + Duration::from_secs(3600));
+        shares.activity.last.store(xxh3_64(b"eve"), Ordering::Relaxed);
+
+        let meter = connection.meter().expect("one name uses it");
+        meter.charge(Duration::from_secs(60));
+        assert_eq!(meter.read_pause(), ALONE_AFTER);
+
+        shares.of("ada").sign_in(&connection).expect("it is signed in");
+        assert!(connection.meter().is_none());
     }
 
     #[test]

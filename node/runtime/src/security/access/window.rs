@@ -9,6 +9,7 @@
 //! once by cancelling its request, because the write would stay in its queue.
 use super::{
     Share,
+    pace::Lane,
     pacer::{PacedWrite, Pacer},
 };
 use corduroy_log::{Ack, AppendOptions, Limits, LogError, NewRecord, Partition, Scope};
@@ -59,11 +60,11 @@ impl WriteKind {
     }
 
     /// Which of the three sets of windows it uses.
-    fn lane(self) -> usize {
+    fn lane(self) -> Lane {
         match self {
-            WriteKind::Append | WriteKind::RoutedAppend => 0,
-            WriteKind::Cursor => 1,
-            WriteKind::Command => 2,
+            WriteKind::Append | WriteKind::RoutedAppend => Lane::Append,
+            WriteKind::Cursor => Lane::Cursor,
+            WriteKind::Command => Lane::Command,
         }
     }
 }
@@ -121,7 +122,9 @@ impl Windows {
         let most = write.kind.most_in_flight();
         let permits = async {
             let partition = take(self.of_partition(write), self.sizes.partition, bytes, most).await;
-            let node = take(self.of_node[write.kind.lane()].clone(), self.sizes.node, bytes, NODE_FACTOR * most).await;
+            let node =
+                take(self.of_node[write.kind.lane() as usize].clone(), self.sizes.node, bytes, NODE_FACTOR * most)
+                    .await;
             let paced = self.pacer.begin(self.name_hash, write.kind.lane(), bytes).await;
             Permits { _paced: paced, _partition: partition, _node: node, _owner: owner.clone() }
         };
@@ -145,7 +148,7 @@ impl Windows {
     }
 
     fn busy(&self, write: Write<'_>) -> LogError {
-        let in_node = self.sizes.node - self.of_node[write.kind.lane()].available_permits();
+        let in_node = self.sizes.node - self.of_node[write.kind.lane() as usize].available_permits();
         let in_partition = self.sizes.partition - self.of_partition(write).available_permits();
         let is_node_fuller =
             in_node as f64 / self.sizes.node as f64 > in_partition as f64 / self.sizes.partition as f64;

@@ -45,7 +45,7 @@ fn run(clients: &[Client]) -> Vec<f64> {
         let mut flights = Vec::new();
         let mut total = 0;
         for Client { bytes, writes, name_hash, node, .. } in writing.iter().map(|&i| clients[i]) {
-            flights.extend((0..writes).map(|_| (node, nodes[node].begin(name_hash, 0, bytes, now))));
+            flights.extend((0..writes).map(|_| (node, nodes[node].begin(name_hash, Lane::Append, bytes, now))));
             total += writes * bytes;
         }
 
@@ -104,10 +104,10 @@ fn light_writers_at_several_nodes_share_one_pause() {
 fn backlog_of_a_node_that_falls_silent_is_forgotten() {
     let now = Instant::now();
     let mut nodes: [Writers; 3] = Default::default();
-    nodes[0].begin(2, 0, MIB, now);
+    nodes[0].begin(2, Lane::Append, MIB, now);
     exchange_reports(&mut nodes, now + REPORT_INTERVAL);
 
-    let flight = nodes[1].begin(1, 0, 100, now + REPORT_INTERVAL);
+    let flight = nodes[1].begin(1, Lane::Append, 100, now + REPORT_INTERVAL);
     let later = now + 3 * MAX_WRITE_PAUSE;
     nodes[1].finish(flight, later);
     assert!(nodes[1].backlogs.is_empty());
@@ -136,10 +136,30 @@ fn write_that_hangs_is_charged_only_for_the_time_of_the_backlog() {
     let at = |millis| began + MILLISECOND * millis;
     let mut writers = Writers::default();
 
-    let hanging = Vec::from_iter((0..10).map(|_| writers.begin(1, 0, 100, at(0))));
-    let heavy = writers.begin(2, 0, MIB, at(320));
+    let hanging = Vec::from_iter((0..10).map(|_| writers.begin(1, Lane::Append, 100, at(0))));
+    let heavy = writers.begin(2, Lane::Append, MIB, at(320));
     writers.finish(heavy, at(400));
     hanging.into_iter().for_each(|flight| writers.finish(flight, at(400)));
 
     assert_eq!(writers.pause(2, at(400)), (80 * MILLISECOND).mul_f64(PAUSE_FACTOR));
+}
+
+#[test]
+fn name_that_computes_at_another_node_pauses_if_a_write_is_late() {
+    for is_late in [true, false] {
+        let mut now = Instant::now();
+        let mut nodes: [Writers; 3] = Default::default();
+
+        for write in 0..400 {
+            let flight = nodes[0].begin(1, Lane::Read, 0, now);
+            now += if is_late && write >= 200 { MILLISECOND * 5 } else { MILLISECOND };
+            nodes[0].finish(flight, now);
+
+            if write >= 200 && write % 10 == 0 {
+                nodes[1].note_busy(2, REPORT_INTERVAL, now);
+                exchange_reports(&mut nodes, now);
+            }
+        }
+        assert_eq!(!nodes[1].pause(2, now).is_zero(), is_late);
+    }
 }
