@@ -27,10 +27,10 @@ use std::{
 
 /// A name runs this far into debt before it pauses. Timers are too coarse for shorter pauses.
 const SLACK: Duration = Duration::from_millis(10);
-/// The shortest pause of a write. The work of a name goes on for a while after its last answer, so shorter ones would help little.
-const MIN_WRITE_PAUSE: Duration = Duration::from_millis(50);
-/// The longest pause of a write. It is well below the timeouts of writes.
-pub(super) const MAX_WRITE_PAUSE: Duration = Duration::from_millis(500);
+/// The shortest pause after a backlog. The work of a name goes on for a while after its last answer, so shorter ones would help little.
+const MIN_PAUSE: Duration = Duration::from_millis(50);
+/// The longest one. It is well below the timeouts of writes.
+pub(super) const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// How often a node reports its backlogs.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// A write counts as at least this many bytes of load.
@@ -139,6 +139,12 @@ impl Writers {
             .map_or(Duration::ZERO, |backlog| backlog.paused_until.saturating_duration_since(now))
     }
 
+    /// How long the running requests of a name must wait. They go on while it has a backlog of writes here, which only they can end.
+    pub(super) fn pause_of_running(&self, name_hash: u64, now: Instant) -> Duration {
+        let has_writes = self.backlogs.get(&name_hash).is_some_and(|backlog| backlog.here.is_some());
+        if has_writes { Duration::ZERO } else { self.pause(name_hash, now) }
+    }
+
     /// Notes that a write goes to its queue.
     pub(super) fn begin(&mut self, name_hash: u64, lane: Lane, bytes: usize, now: Instant) -> Flight {
         let load = bytes.max(MIN_WRITE_LOAD);
@@ -194,7 +200,7 @@ impl Writers {
         let backlog = self.backlogs.entry(name_hash).or_insert_with(|| Backlog::new(now));
         backlog.note_past(BUSY_LOAD, lasted, now, now);
         if backlog.here.is_none() {
-            backlog.unreported = MAX_WRITE_PAUSE.min(backlog.unreported + lasted);
+            backlog.unreported = MAX_PAUSE.min(backlog.unreported + lasted);
             backlog.ended_here = Some(now);
         }
     }
@@ -204,7 +210,7 @@ impl Writers {
         let backlogs = self.backlogs.iter_mut().filter_map(|(&name_hash, backlog)| {
             backlog.count_here(now);
             let ended = now.saturating_duration_since(backlog.here.or(backlog.ended_here)?);
-            (ended < MAX_WRITE_PAUSE).then(|| pb::Backlog {
+            (ended < MAX_PAUSE).then(|| pb::Backlog {
                 name_hash,
                 peak: backlog.peak as u64,
                 lasted_micros: take(&mut backlog.unreported).as_micros() as u32,
@@ -234,14 +240,14 @@ impl Writers {
     pub(super) fn note_pauses(&mut self, answer: &pb::Pauses, now: Instant) {
         for pb::Pause { name_hash, micros } in &answer.pauses {
             if let Some(backlog) = self.backlogs.get_mut(name_hash) {
-                let pause = MAX_WRITE_PAUSE.min(Duration::from_micros((*micros).into()));
+                let pause = MAX_PAUSE.min(Duration::from_micros((*micros).into()));
                 backlog.paused_until = backlog.paused_until.max(now + pause);
             }
         }
     }
 
     fn forget_backlogs(&mut self, now: Instant) {
-        self.backlogs.retain(|_, backlog| now < backlog.end(now) + 2 * MAX_WRITE_PAUSE);
+        self.backlogs.retain(|_, backlog| now < backlog.end(now) + 2 * MAX_PAUSE);
     }
 
     /// Forgets a name, unless it has writes in flight.
@@ -292,14 +298,14 @@ impl Backlog {
         let Some(since) = self.here else { return };
         let lasted = now.saturating_duration_since(since);
         self.here = Some(now);
-        self.unreported = MAX_WRITE_PAUSE.min(self.unreported + lasted);
+        self.unreported = MAX_PAUSE.min(self.unreported + lasted);
         self.count(lasted, now);
     }
 
     /// Notes that it has lasted this long at one node. Time in which it has lasted at several nodes counts once.
     fn count(&mut self, lasted: Duration, end: Instant) {
         let uncounted = end.saturating_duration_since(self.counted_until);
-        self.unpaid = MAX_WRITE_PAUSE.min(self.unpaid + lasted.min(uncounted));
+        self.unpaid = MAX_PAUSE.min(self.unpaid + lasted.min(uncounted));
         self.counted_until = self.counted_until.max(end);
     }
 
@@ -336,8 +342,8 @@ impl Backlog {
         self.debt.add(self.counted_until - self.unpaid, paid + paid.mul_f64(PAUSE_FACTOR));
         self.unpaid -= paid;
 
-        self.debt.paid_at = self.debt.paid_at.min(now + MAX_WRITE_PAUSE);
-        if now < self.paused_until || self.debt.paid_at >= now + MIN_WRITE_PAUSE {
+        self.debt.paid_at = self.debt.paid_at.min(now + MAX_PAUSE);
+        if now < self.paused_until || self.debt.paid_at >= now + MIN_PAUSE {
             self.paused_until = self.paused_until.max(self.debt.paid_at);
         }
         paid

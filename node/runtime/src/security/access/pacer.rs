@@ -1,7 +1,7 @@
 //! Runs the decisions of [`pace`](super::pace): makes writes wait, and exchanges reports with the other nodes.
 //!
 //! A node sends reports only while one of its clients has a backlog. A report that is lost is not repeated: the next one replaces it.
-use super::pace::{Flight, Lane, MAX_WRITE_PAUSE, REPORT_INTERVAL, Writers};
+use super::pace::{Flight, Lane, MAX_PAUSE, REPORT_INTERVAL, Writers};
 use corduroy_log::{Log, NodeId};
 use corduroy_proto::runtime::{self as pb, service_call};
 use prost::Message as _;
@@ -47,6 +47,11 @@ impl Pacer {
         self.writers().pause(name_hash, now)
     }
 
+    /// See [`Writers::pause_of_running`].
+    pub(super) fn pause_of_running(&self, name_hash: u64, now: Instant) -> Duration {
+        self.writers().pause_of_running(name_hash, now)
+    }
+
     /// See [`Writers::note_busy`].
     pub(super) fn note_busy(&self, name_hash: u64, lasted: Duration, now: Instant) {
         self.writers().note_busy(name_hash, lasted, now);
@@ -82,7 +87,7 @@ impl Pacer {
 
     async fn report_to(self, log: Log, node: NodeId, report: pb::Backlogs) {
         let call = pb::ServiceCall { what: Some(service_call::What::Backlogs(report)), ..pb::ServiceCall::default() };
-        let answer = log.call(node, call.encode_to_vec().into(), MAX_WRITE_PAUSE).await;
+        let answer = log.call(node, call.encode_to_vec().into(), MAX_PAUSE).await;
         if let Ok(Ok(pauses)) = answer.map(pb::Pauses::decode) {
             self.writers().note_pauses(&pauses, Instant::now());
         }

@@ -21,7 +21,7 @@
 //! stop the other clients with its name.
 use super::{
     NotSignedIn, Pacer, Quota, QuotaPermit,
-    pace::{Debt, Lane, REPORT_INTERVAL},
+    pace::{Debt, Lane, MAX_PAUSE, REPORT_INTERVAL},
     window::{WindowSizes, Windows, Write, WritePermit},
 };
 use corduroy_log::{
@@ -123,6 +123,8 @@ struct Usage {
     /// The time that it has taken since `interval_began`.
     spent: Duration,
     interval_began: Instant,
+    /// The end of the last interval in which it has taken [`BUSY_SHARE`].
+    busy_at: Option<Instant>,
 }
 
 /// Tells whether several clients use a node. It needs no lock, because each turn asks it.
@@ -220,6 +222,7 @@ impl Shares {
                 long_turn: None,
                 spent: Duration::ZERO,
                 interval_began: now,
+                busy_at: None,
             }),
             turns: (!name.is_empty()).then(|| Arc::new(Semaphore::new(self.threads))),
             reads: Arc::new(Semaphore::new(factor * READS)),
@@ -335,6 +338,7 @@ impl Share {
         if interval >= REPORT_INTERVAL {
             usage.interval_began = now;
             if take(&mut usage.spent) >= interval.mul_f64(BUSY_SHARE * self.0.threads as f64) {
+                usage.busy_at = Some(now);
                 self.0.pacer.note_busy(self.0.name_hash, interval, now);
             }
         }
@@ -342,10 +346,17 @@ impl Share {
 
     /// How long the name must pause. Zero: it may go on.
     fn remaining_pause(&self, now: Instant) -> Duration {
-        if self.0.activity.is_shared(now) { self.usage().debt.pause(now) } else { Duration::ZERO }
+        let Usage { debt, busy_at, .. } = *self.usage();
+        let for_this_node = if self.0.activity.is_shared(now) { debt.pause(now) } else { Duration::ZERO };
+
+        // Most names are never busy, and need not ask the pacer.
+        match busy_at.is_some_and(|ended| now < ended + 2 * MAX_PAUSE) {
+            true => for_this_node.max(self.0.pacer.pause_of_running(self.0.name_hash, now)),
+            false => for_this_node,
+        }
     }
 
-    /// Waits while the name has used more than its share of the processor time, and other clients are active.
+    /// Waits while the name has used more than its share of the processor time and other clients are active, or has delayed them.
     pub(crate) async fn pause(&self) {
         loop {
             match self.remaining_pause(Instant::now()) {

@@ -108,7 +108,7 @@ fn backlog_of_a_node_that_falls_silent_is_forgotten() {
     exchange_reports(&mut nodes, now + REPORT_INTERVAL);
 
     let flight = nodes[1].begin(1, Lane::Append, 100, now + REPORT_INTERVAL);
-    let later = now + 3 * MAX_WRITE_PAUSE;
+    let later = now + 3 * MAX_PAUSE;
     nodes[1].finish(flight, later);
     assert!(nodes[1].backlogs.is_empty());
 }
