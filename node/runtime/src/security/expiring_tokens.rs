@@ -59,7 +59,8 @@ impl ExpiringTokens {
             // A revocation or a renewal since the last request ends the warning.
             let grant = grant_of(token).filter(|grant| grant.expires == Some(expires))?;
             let verb = if has_expired { "expired" } else { "expire" };
-            Some(format!("a client uses credentials of {:?} that {verb} at {expires}", grant.name))
+            let time = jiff::Timestamp::from_second((expires.0 / 1_000_000) as i64).unwrap_or(jiff::Timestamp::MAX);
+            Some(format!("a client uses credentials of {:?} that {verb} at {time}", grant.name))
         };
         uses.iter().filter_map(describe).take(MAX_REPORTED).collect()
     }
@@ -94,7 +95,7 @@ mod tests {
         assert_eq!(report_after_use(76), "");
         assert!(report_after_use(77).contains(r#""ada" that expire at"#));
         assert_eq!(report(78), "");
-        assert!(report_after_use(91).contains("that expired at"));
+        assert!(report_after_use(91).contains("that expired at 19"));
         assert!(tokens.report(day(91), |_| None).is_empty(), "it is revoked");
     }
 }

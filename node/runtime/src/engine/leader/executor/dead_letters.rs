@@ -163,7 +163,7 @@ impl Executor {
             self.max_age.filter(|_| matches!(cause, Cause::Source(_) | Cause::Parked(_)) && input.tries == 0)?;
         let source = input.source.as_ref().filter(|source| !source.is_state)?;
         let age = Duration::from_micros(self.draft.time.0.saturating_sub(source.time));
-        (age > max_age).then(|| format!("the event expired: it was {age:?} old, and the maximum age is {max_age:?}"))
+        (age > max_age).then(|| format!("the event expired: it was {age:.1?} old, and the maximum age is {max_age:?}"))
     }
 
     /// Remembers an input that has failed after it changed the leader state, so that its next execution makes it a dead letter.
