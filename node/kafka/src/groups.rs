@@ -80,7 +80,7 @@ pub(crate) async fn call(
     let mut call = GroupCall { group: group.into(), member: Some(member), generation, action: Some(action), id: None };
     let mut pauses = POLL;
     loop {
-        match cx.session.groups().call(&call).await {
+        match cx.session.call_group(&call).await {
             Err(GroupError::Refused(Verdict::Wait)) => sleep(pauses.next_pause()).await,
             answer => return Ok(answer.map_err(|error| group_error(cx, error))?.group.unwrap_or_default()),
         }

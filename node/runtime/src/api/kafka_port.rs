@@ -7,7 +7,7 @@ use crate::{
         shared::Shared,
     },
     config::{NodeConfig, reachable_address, split_address, start_error::StartError},
-    groups::Groups,
+    groups::{GroupError, Groups},
     security::{
         access::{AccessDenied, NotSignedIn, Principal, QuotaPermit, Right, Share},
         audit::{AuditEvent, Outcome},
@@ -19,10 +19,14 @@ use corduroy_log::{
     CLUSTER_TOPIC, Consistency, Cursor, Log, LogError, NewTopic, Offset, Retention, Topic,
     world::real::{ClientConnection, ClientListener, ClientStream},
 };
-use corduroy_proto::Backoff;
-use corduroy_proto::v1::KafkaSettings;
+use corduroy_proto::{
+    Backoff,
+    groups::{GroupAnswer, GroupCall},
+    v1::KafkaSettings,
+};
 use corduroy_tls::Protocol;
 use futures::future::BoxFuture;
+use prost::Message as _;
 use std::{
     fmt::Display,
     net::SocketAddr,
@@ -225,6 +229,11 @@ impl Session {
     /// The consumer groups of the cluster.
     pub fn groups(&self) -> &Groups {
         &self.connection.groups
+    }
+
+    /// As [`Groups::call`], within the client's share.
+    pub async fn call_group(&self, call: &GroupCall) -> Result<GroupAnswer, GroupError> {
+        self.share.paced_group_call(call.encoded_len(), self.groups().call(call)).await
     }
 
     /// The name and rights of the client, as of the last [`Session::renew`].

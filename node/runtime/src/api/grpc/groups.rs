@@ -9,6 +9,7 @@ use corduroy_log::{Log, LogError};
 use corduroy_proto::groups::{
     GroupCall, HeartbeatRequest, HeartbeatResponse, Member, Subscription, group_call::Action, groups_server,
 };
+use prost::Message as _;
 use std::collections::BTreeSet;
 use tonic::{Request, Response, Status};
 
@@ -28,15 +29,9 @@ impl groups_server::Groups for GroupsApi {
         let answer = async {
             let groups = self.0.registry().groups()?;
             let member = Member { host: caller.host(), ..member(&groups.log, &request)? };
-            groups
-                .call(&GroupCall {
-                    group,
-                    member: Some(member),
-                    generation: 0,
-                    action: Some(Action::Heartbeat(request)),
-                    id: None,
-                })
-                .await
+            let action = Some(Action::Heartbeat(request));
+            let call = GroupCall { group, member: Some(member), generation: 0, action, id: None };
+            caller.entrance().share().paced_group_call(call.encoded_len(), groups.call(&call)).await
         };
 
         let error = match answer.await {

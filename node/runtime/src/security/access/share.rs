@@ -60,6 +60,8 @@ const QUERIES: usize = 16;
 const UNNAMED_FACTOR: usize = 16;
 /// Estimated bytes of a connection, with the buffers of TLS and of its server.
 const CONNECTION_BYTES: usize = 96 << 10;
+/// A smaller call of a group is mostly a heartbeat, which is not stored and must not wait.
+const LARGE_GROUP_CALL: usize = 32 << 10;
 /// A name may use all threads if no other client has been active for this long.
 const ALONE_AFTER: Duration = Duration::from_millis(250);
 /// The part of the processor time that one name gets while others are active. It is below half, because the work of the log and of
@@ -276,6 +278,14 @@ impl Share {
         let is_paced = consistency == Consistency::Linearizable && self.0.turns.is_some();
         let _paced = if is_paced { Some(self.0.pacer.begin(self.0.name_hash, Lane::Read, 0).await) } else { None };
         read.await
+    }
+
+    /// Runs a call to the coordinator of groups. A large one is paced like a write, because the coordinator stores it.
+    pub(crate) async fn paced_group_call<F: Future>(&self, bytes: usize, call: F) -> F::Output {
+        let is_paced = bytes >= LARGE_GROUP_CALL && self.0.turns.is_some();
+        let _paced =
+            if is_paced { Some(self.0.pacer.begin(self.0.name_hash, Lane::Cursor, bytes).await) } else { None };
+        call.await
     }
 
     /// Waits until the name may read a page of records. The records must exist already.
