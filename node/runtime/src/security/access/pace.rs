@@ -37,8 +37,8 @@ pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 const MIN_WRITE_LOAD: usize = 4 << 10;
 /// A name with this many bytes of load has a *backlog*.
 const BACKLOG: usize = 16 * MIN_WRITE_LOAD;
-/// The load of a name that keeps the threads of a node busy.
-const BUSY_LOAD: usize = 16 * BACKLOG;
+/// The load of a name that keeps the threads of a node busy. A writer of large batches is still heavier.
+const BUSY_LOAD: usize = 4 * BACKLOG;
 /// A write is late after this many times its usual latency.
 const LATE: f64 = 1.2;
 /// A late write has also waited for a thread before its queue and after it, which nobody measures. So its delay counts this many times.
