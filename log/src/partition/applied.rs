@@ -22,10 +22,11 @@ use crate::{
     deployment::Deployment,
     id::{LogId, Offset, PartitionId, Term},
     producer::{KeyDigest, ProducerId, ProducerStamp},
-    raft::{ApplyResult, yield_now},
+    raft::ApplyResult,
     topic::may_delete,
     view::IndexedState,
     wal::{EntryKind, LogHash, WalEntry},
+    world::yield_now,
 };
 use bytes::Bytes;
 use corduroy_proto::{Cursor, Retention, Timestamp, v1 as pb};

@@ -11,6 +11,7 @@ use crate::{
     partition::{AppliedState, Checkpoints, ReceivedSnapshot},
     raft::log_id_from_wire,
     vitals::VoterSets,
+    world::yield_now,
 };
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt as _};
@@ -19,7 +20,7 @@ use openraft::{
     alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf},
     storage::{EntryResponder, RaftStateMachine, Snapshot, SnapshotMeta},
 };
-use std::{io, ops::Range, sync::Arc, task::Poll};
+use std::{io, ops::Range, sync::Arc};
 
 /// Applies the entries of one partition. The state itself is in [`AppliedState`], which readers share.
 pub(crate) struct StateMachine {
@@ -101,19 +102,6 @@ impl StateMachine {
             EntryPayload::Normal(batch) => self.applied.apply(id, &batch),
         }
     }
-}
-
-/// Lets other tasks on this thread run.
-pub(crate) async fn yield_now() {
-    let mut passed = false;
-    std::future::poll_fn(|context| match std::mem::replace(&mut passed, true) {
-        true => Poll::Ready(()),
-        false => {
-            context.waker().wake_by_ref();
-            Poll::Pending
-        }
-    })
-    .await;
 }
 
 /// Decodes a membership for openraft.

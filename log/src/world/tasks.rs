@@ -84,6 +84,19 @@ pub fn block_in_place<T>(function: impl FnOnce() -> T) -> T {
     }
 }
 
+/// Lets the tasks that are ready on this thread run first. Unlike that of tokio, it does not ask the kernel for new events.
+pub(crate) async fn yield_now() {
+    let mut passed = false;
+    std::future::poll_fn(|context| match std::mem::replace(&mut passed, true) {
+        true => Poll::Ready(()),
+        false => {
+            context.waker().wake_by_ref();
+            Poll::Pending
+        }
+    })
+    .await;
+}
+
 /// The number of threads that run the tasks of the caller's runtime.
 pub fn workers() -> usize {
     simulation().map_or_else(real::tasks::workers, |_| 1)

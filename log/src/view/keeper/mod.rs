@@ -21,7 +21,6 @@ use super::{
 };
 use crate::{
     id::{Offset, PartitionId},
-    raft,
     wal::Wal,
     world::{self, Instant, StoreError, ViewStore, Views},
 };
@@ -211,7 +210,7 @@ impl Keeper {
             };
 
             if pause.is_zero() {
-                raft::yield_now().await;
+                world::yield_now().await;
                 continue;
             }
             match world::timeout(pause, requests.recv()).await {

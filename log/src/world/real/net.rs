@@ -21,7 +21,7 @@ use super::{
 use crate::{
     connection_audit::{ConnectionAudit, RefusalCounter},
     id::NodeId,
-    world::{Connection, Net, NetError, Purpose, TunnelEnd, tunnel_bytes, tunnel_packet},
+    world::{Connection, Net, NetError, Purpose, TunnelEnd, tunnel_bytes, tunnel_packet, yield_now},
 };
 use bytes::{Buf as _, Bytes, BytesMut};
 use corduroy_proto::{packet, v1::Packet};
@@ -65,6 +65,8 @@ const TRUST_INTERVAL: Duration = Duration::from_secs(2);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes after which no further packet joins a write.
 const WRITE_BYTES: usize = 256 << 10;
+/// How often a write lets other tasks run first, at most.
+const COLLECT_ROUNDS: usize = 4;
 /// Initial size of the buffer for received bytes.
 const READ_BYTES: usize = 8 << 10;
 /// Largest packet that is received. A batch is at most half of it (`limits.batch`).
@@ -333,11 +335,7 @@ async fn send(mut stream: WriteHalf<Box<dyn ByteStream>>, mut packets: mpsc::Rec
 
         let mut frames = Vec::new();
         add_frame(&first, &mut frames);
-        while frames.len() < WRITE_BYTES
-            && let Ok(packet) = packets.try_recv()
-        {
-            add_frame(&packet, &mut frames);
-        }
+        collect(&mut packets, &mut frames).await;
 
         // With TLS, a part that the socket did not take at once waits for the flush.
         if stream.write_all(&frames).await.is_err() || stream.flush().await.is_err() {
@@ -346,6 +344,24 @@ async fn send(mut stream: WriteHalf<Box<dyn ByteStream>>, mut packets: mpsc::Rec
     }
 
     let _ = stream.shutdown().await;
+}
+
+/// Adds the packets of the tasks that are ready to run. tokio runs a woken task next, so without a yield each packet would get a write
+/// of its own.
+async fn collect(packets: &mut mpsc::Receiver<Packet>, frames: &mut Vec<u8>) {
+    for _ in 0..COLLECT_ROUNDS {
+        yield_now().await;
+        let before = frames.len();
+        while frames.len() < WRITE_BYTES
+            && let Ok(packet) = packets.try_recv()
+        {
+            add_frame(&packet, frames);
+        }
+
+        if frames.len() == before {
+            return;
+        }
+    }
 }
 
 fn add_frame(packet: &Packet, frames: &mut Vec<u8>) {
