@@ -544,7 +544,9 @@ async fn append_outcome(partition: &Partition, request: AppendEntriesRequest<Typ
     let leader = raft::from_vote(&request.vote);
     let log_id = |id: &_| raft::log_id_to_wire(raft::from_log_id(id));
     let outcome = match partition.raft().append_entries(request).await {
-        Ok(Ok(matched)) => Outcome::Matched(pb::Matched { log_id: matched.as_ref().map(log_id) }),
+        Ok(Ok(matched)) => {
+            Outcome::Matched(pb::Matched { log_id: matched.as_ref().map(log_id), has_readers: partition.has_readers() })
+        }
         Ok(Err(AppendError::Conflict { log_id: prev, hint: _ })) => Outcome::Conflict(log_id(&prev)),
         Ok(Err(AppendError::HigherVote(vote))) => Outcome::HigherVote(raft::vote_to_wire(raft::from_vote(&vote))),
         Err(error) => Outcome::Failed(error.to_string()),

@@ -41,6 +41,9 @@ use std::{
 };
 use tokio::sync::Notify;
 
+/// A reader that has waited is expected back for this many entries.
+const AWAITED_ENTRIES: u64 = 64;
+
 /// Estimated disk space of one record in a key index, in bytes: its position in the view, and its key in the checkpoints.
 const INDEX_BYTES: u64 = 256;
 /// A checkpoint of at most this many bytes is not worth shrinking.
@@ -69,6 +72,8 @@ pub(crate) struct AppliedState {
     /// A copy of the machine could not apply old entries, although the machine runs.
     cannot_replay: AtomicBool,
     changed: Notify,
+    /// While `next_index` is below this, a reader has waited for one of the last entries.
+    awaited_until: AtomicU64,
     /// Notified when a term begins, and when the partition or its service stops. Followers wait for that, and should not wake up for
     /// every entry.
     term_began: Notify,
@@ -124,6 +129,7 @@ impl AppliedState {
             stop: OnceLock::new(),
             cannot_replay: AtomicBool::new(false),
             changed: Notify::new(),
+            awaited_until: AtomicU64::new(0),
             term_began: Notify::new(),
         }
     }
@@ -572,7 +578,19 @@ impl AppliedState {
 
     /// Waits until `ready` returns true. It is called again after every change.
     pub(crate) async fn wait(&self, ready: impl Fn(&Self) -> bool) {
+        let ready = |applied: &Self| {
+            let is_ready = ready(applied);
+            if !is_ready {
+                applied.awaited_until.store(applied.next_index() + AWAITED_ENTRIES, Ordering::Relaxed);
+            }
+            is_ready
+        };
         self.wait_on(&self.changed, ready).await;
+    }
+
+    /// Whether a task waits for entries, or has done so lately.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.next_index() < self.awaited_until.load(Ordering::Relaxed)
     }
 
     /// As [`AppliedState::wait`], but `ready` is called again only when a term begins, or the partition or its service stops.

@@ -49,6 +49,11 @@ impl Partition {
         batches.boxed()
     }
 
+    /// Whether a subscriber or a read waits for new entries on this replica, or has done so lately.
+    pub(crate) fn has_readers(&self) -> bool {
+        self.core.applied.is_awaited()
+    }
+
     /// Waits until the record at `offset` can be read. Returns the applied offset.
     ///
     /// # Errors

@@ -2,6 +2,9 @@
 //!
 //! Entries go to each follower on a replication stream; heartbeats of all groups share messages. A replica that lacks purged entries gets
 //! the *base* as its snapshot: the checkpoint after which the leader's log begins.
+//!
+//! After each commit openraft sends a *commit-only append*, which has no entries. It is held back until the next append replaces it,
+//! unless readers wait at the follower.
 use super::{
     convert::{
         append_to_wire, check_consecutive, from_log_id, from_vote, heartbeat_to_wire, log_id_from_wire, log_id_to_wire,
@@ -50,6 +53,8 @@ use tokio::sync::Notify;
 
 /// Pause between attempts to replicate to an unreachable peer. An attempt without a connection costs almost nothing.
 const RETRY: Duration = Duration::from_millis(100);
+/// How long a commit-only append is held back. A reader that is new at the follower waits this long once.
+const COMMIT_DELAY: Duration = Duration::from_millis(20);
 
 /// Ends the replication streams of a partition that are too far behind. openraft purges nothing that a stream has yet to
 /// send, so a slow replica could fill the disk of its leader. After the end of its stream, the replica gets the base.
@@ -337,6 +342,8 @@ where
         input: Some(input),
         appends,
         delayed: None,
+        commit: None,
+        has_readers: false,
         window: Window::default(),
         failed: false,
     };
@@ -348,7 +355,7 @@ where
     answers.boxed()
 }
 
-/// An append that waits for the limit on copies.
+/// An append that is sent after a pause.
 struct DelayedAppend {
     pause: BoxFuture<'static, ()>,
     append: pb::AppendBatch,
@@ -359,7 +366,12 @@ struct Pump<'c, S> {
     client: &'c PeerClient,
     input: Option<S>,
     appends: AppendStream,
+    /// Waits for the limit on copies.
     delayed: Option<DelayedAppend>,
+    /// The commit-only append that is held back.
+    commit: Option<DelayedAppend>,
+    /// As of the follower's last ack.
+    has_readers: bool,
     window: Window,
     /// Index of the first entry that the replica has not confirmed. `None`: the stream has had no append yet.
     unacked: Option<u64>,
@@ -399,6 +411,8 @@ where
 
             match self.appends.poll_ack(cx) {
                 Poll::Ready(Some(ack)) => {
+                    self.has_readers =
+                        matches!(ack.outcome, Some(Outcome::Matched(pb::Matched { has_readers: true, .. })));
                     let result = match self.window.answered(ack.answered) {
                         true => append_result(self.client.target, ack.outcome),
                         false => Err(unreachable(&PeerError::Unexpected(self.client.target))),
@@ -442,6 +456,12 @@ where
                 check_consecutive(&append).map_err(|_| self.client.too_far_behind())?;
                 self.unacked.get_or_insert(append.prev.map_or(0, |prev| prev.index + 1));
 
+                self.commit = None;
+                if append.entries.is_empty() && self.window.has_sent() && !self.has_readers {
+                    self.commit = Some(DelayedAppend { pause: world::sleep(COMMIT_DELAY).boxed(), append });
+                    return Ok(true);
+                }
+
                 let Some(pause) = self.client.pause_before(&append) else { return self.send(append) };
                 self.delayed = Some(DelayedAppend { pause: world::sleep(pause).boxed(), append });
                 Ok(true)
@@ -450,7 +470,10 @@ where
                 self.input = None;
                 Ok(true)
             }
-            Poll::Pending => Ok(false),
+            Poll::Pending => {
+                let due = self.commit.take_if(|commit| self.has_readers || commit.pause.poll_unpin(cx).is_ready());
+                due.map_or(Ok(false), |commit| self.send(commit.append))
+            }
         }
     }
 

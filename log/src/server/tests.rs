@@ -249,7 +249,7 @@ fn member_answers_a_join_check_and_admits_nobody_while_it_starts() {
 }
 
 fn matched() -> Outcome {
-    Outcome::Matched(pb::Matched { log_id: None })
+    Outcome::Matched(pb::Matched::default())
 }
 
 /// tokio lets a task send 128 messages at a time.
