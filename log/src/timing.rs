@@ -12,7 +12,8 @@ pub struct Timing {
     /// for another node.
     pub election_max: Duration,
     /// A partition without appends and linearizable reads for this long becomes quiet: its heartbeats bypass Raft, and cost almost
-    /// no processor time. Its next append takes one more round trip.
+    /// no processor time. Its next append takes one more round trip. A node that leads more than 16 awake partitions waits only a
+    /// 64th of this time.
     pub quiet_after: Duration,
     /// Timeout of an append. After it the outcome is unknown.
     pub append_timeout: Duration,

@@ -22,7 +22,7 @@
 //! **Invariant**: the timer of a follower starts before its lease or its timeout can expire, unless very many start at
 //! once, or the leader's node is slow. So elections happen as if the timer always ran. Only a message that the *group* accepted from its leader
 //! counts: the leader's node may be alive while its group is not.
-//! **Invariant**: leaders send heartbeats as often as openraft's own timers would, so leases are renewed as often. A leader that
+//! **Invariant**: a follower gets a heartbeat or an append at least every one and a half heartbeat intervals. A leader that
 //! lost its majority still probes the others.
 use crate::{
     cluster::HostedPartitions,
@@ -38,6 +38,11 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 /// How long the heartbeats of all groups are collected before they are sent together. The groups need some time to
 /// produce them.
 const COLLECT_TIME: Duration = Duration::from_millis(2);
+
+/// A node with more awake leaders is *crowded*: their heartbeats would cost more than their entries.
+const MAX_AWAKE_LEADERS: usize = 16;
+/// On a crowded node, `timing.quiet_after` is divided by this. By default that leaves half a heartbeat interval.
+const CROWDED_DIVISOR: u32 = 64;
 
 /// The state of a group at a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,12 +156,14 @@ pub(crate) async fn run_heartbeats(
 ) {
     let starts = TimerStarts(TimerStarts::BURST);
     let mut elections = Elections { lease: timing.election_max, starts, turns: BTreeMap::new() };
+    let mut crowded_until = Instant::now();
 
     loop {
         world::sleep(timing.heartbeat).await;
         elections.starts.refill();
         send_quiet_heartbeats(&vitals, &peers, &hosted);
 
+        let idle = timing.quiet_after / if Instant::now() < crowded_until { CROWDED_DIVISOR } else { 1 };
         let mut led = Vec::new();
         let mut missing = Vec::new();
         for partition in hosted.awake() {
@@ -170,7 +177,7 @@ pub(crate) async fn run_heartbeats(
                 GroupState::Leads => {
                     partition.set_election_timer_running(partition.has_transfer_failed());
                     // A leader that becomes quiet still sends this heartbeat, from which the followers learn the last commit.
-                    partition.quiesce_leader();
+                    partition.quiesce_leader(idle);
                     led.push(partition);
                 }
             }
@@ -184,6 +191,12 @@ pub(crate) async fn run_heartbeats(
             patience => elections.take_turns(&missing, patience),
         }
 
+        if led.len() > MAX_AWAKE_LEADERS {
+            crowded_until = Instant::now() + timing.quiet_after;
+        }
+
+        // An append replaces a heartbeat.
+        led.retain(|partition| !partition.is_answered_within(timing.heartbeat / 2));
         if !led.is_empty() {
             send_heartbeats(me, &led, &peers).await;
         }

@@ -245,6 +245,14 @@ impl Partition {
         }
     }
 
+    /// Whether each follower of this leader has answered a message that was sent within this time.
+    pub(crate) fn is_answered_within(&self, time: Duration) -> bool {
+        let metrics = self.core.metrics.borrow_watched();
+        let Some(answers) = &metrics.heartbeat else { return false };
+        let followers = answers.iter().filter(|(node, _)| **node != self.core.host.node);
+        followers.map(|(_, at)| at).all(|at| at.as_ref().is_some_and(|at| (**at).elapsed() < time))
+    }
+
     /// See [`Vitals::is_silent`](crate::vitals::Vitals::is_silent).
     pub(crate) fn is_silent(&self) -> bool {
         self.core.host.vitals.is_silent(&self.core.voters)

@@ -46,8 +46,8 @@ impl Partition {
         self.core.wake();
     }
 
-    /// Makes this leader quiet, if it has been idle and has nothing to send.
-    pub(crate) fn quiesce_leader(&self) {
+    /// Makes this leader quiet, if it has been idle for this long and has nothing to send.
+    pub(crate) fn quiesce_leader(&self, idle: Duration) {
         let host = &self.core.host;
         // The cluster map is never quiet: its heartbeats show which members are alive, and how current their maps are.
         if self.id() == PartitionId::CLUSTER {
@@ -57,7 +57,7 @@ impl Partition {
         let Some(last) = self.last().filter(|last| self.is_settled(host.node, *last)) else { return };
         let Some(peers) = self.complete_followers(last) else { return };
         let contact = Contact { last, is_leader: true, peers, timeout: host.timing.election_max };
-        self.quiesce(contact, host.timing.quiet_after);
+        self.quiesce(contact, idle);
     }
 
     /// Makes this follower quiet, if it has applied the leader's last entry. Returns whether it is quiet.
