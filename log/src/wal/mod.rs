@@ -79,7 +79,8 @@ pub(crate) mod footer;
 
 mod disk_timer;
 
-pub(crate) mod writer;
+pub(crate) mod relay;
+mod writer;
 
 pub(crate) mod rotation;
 
@@ -334,6 +335,7 @@ impl Wal {
             batch: Vec::new(),
             waiting: Vec::new(),
             idle: IdleState::default(),
+            relay: relay::Relay::start(),
         };
 
         let (stopping, stopped) = oneshot::channel();

@@ -25,10 +25,11 @@ use super::{
     memory::{Core, HotBudget},
     payload::{Mark, Position},
     queue::{Queue, TakeResult, Urgency},
+    relay::Relay,
     replay::Files,
     segment::{FileId, Segments},
     supply::{Supply, VOTE_RESERVE_DIVISOR},
-    write_batch::{BATCH_HEADER_LEN, Change, EncodedBatch, Frame, Op, Tail},
+    write_batch::{BATCH_HEADER_LEN, Callback, Change, EncodedBatch, Frame, Op, Tail},
 };
 use crate::{
     halt::Halt,
@@ -154,8 +155,9 @@ pub(crate) struct Writer {
     pub pending: FairQueue,
     /// Frames of the next batch. `waiting` has its callbacks.
     pub batch: Vec<Frame>,
-    pub waiting: Vec<super::write_batch::Callback>,
+    pub waiting: Vec<Callback>,
     pub idle: IdleState,
+    pub(super) relay: Relay,
 }
 
 /// Whether the current segment accepts another batch.
@@ -208,14 +210,18 @@ impl Writer {
             let _ = helper.await;
         }
         drop(self.shared.lock().take());
-        let _ = stopped.send(());
+        self.relay.run(move || _ = stopped.send(()));
     }
 
     async fn write_batches(&mut self) -> Result<(), WriterError> {
         let mut ops = Vec::new();
         loop {
             let queue = &self.shared.queue;
-            let taken = if self.pending.is_empty() { queue.take(&mut ops).await } else { queue.take_now(&mut ops) };
+            let taken = if self.pending.is_empty() {
+                self.relay.wait(queue.take(&mut ops)).await
+            } else {
+                queue.take_now(&mut ops)
+            };
             for op in ops.drain(..) {
                 self.pending.add(op);
             }
@@ -239,7 +245,8 @@ impl Writer {
             }
             if !self.pending.marks.is_empty() {
                 self.mark().await?;
-                self.pending.marks.drain(..).for_each(|done| done(Ok(())));
+                let marks = mem::take(&mut self.pending.marks);
+                self.complete(marks);
             }
 
             if self.pending.is_empty() {
@@ -276,10 +283,16 @@ impl Writer {
             }
         }
 
-        for done in self.waiting.drain(..) {
-            done(Ok(()));
-        }
+        let waiting = mem::take(&mut self.waiting);
+        self.complete(waiting);
         Ok(())
+    }
+
+    /// Reports success to these callbacks.
+    fn complete(&self, callbacks: Vec<Callback>) {
+        if !callbacks.is_empty() {
+            self.relay.run(move || callbacks.into_iter().for_each(|done| done(Ok(()))));
+        }
     }
 
     /// Writes and syncs the batch. Returns the offset of each frame in the segment.
@@ -407,12 +420,14 @@ impl Writer {
 
     /// Fails all pending operations, and closes the queue for later ones.
     fn fail(&mut self, error: &io::Error) {
-        for done in self.waiting.drain(..).chain(self.pending.take_waiters()) {
-            done(Err(copy_error(error)));
-        }
-        for op in self.shared.queue.poison() {
-            op.fail(copy_error(error));
-        }
+        let waiting = Vec::from_iter(self.waiting.drain(..).chain(self.pending.take_waiters()));
+        let queued = self.shared.queue.poison();
+        let error = io::Error::new(error.kind(), error.to_string());
+
+        self.relay.run(move || {
+            waiting.into_iter().for_each(|done| done(Err(copy_error(&error))));
+            queued.into_iter().for_each(|op| op.fail(copy_error(&error)));
+        });
     }
 }
 
