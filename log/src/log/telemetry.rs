@@ -2,7 +2,7 @@
 use super::Log;
 use crate::{
     id::NodeId,
-    telemetry::{Latency, LatencyHistogram, LeaderChange, Metric, Recorder, catalog::*},
+    telemetry::{Latency, LatencyHistogram, LeaderChange, Metric, Recorder, catalog::*, work},
     view::{RebuildReason, ViewState},
     wal::Space,
 };
@@ -57,12 +57,13 @@ impl Log {
         sizes
     }
 
-    /// Sets the metrics that describe the current state: offsets, terms, sizes, disk space, damage, the clock and views. Call it before
-    /// each scrape, with `Recorder::default()` for the global recorder. All other metrics are updated as things happen.
+    /// Sets the metrics that describe the current state: offsets, terms, sizes, disk space, damage, the clock, views, and counts of work. Call it
+    /// before each scrape, with `Recorder::default()` for the global recorder. All other metrics are updated as things happen.
     pub fn report_gauges(&self, to: &Recorder) {
         to.describe(ALL);
         self.report_partitions(to);
         self.report_disk_and_clock(to);
+        work::report(to);
 
         for view in self.views() {
             to.gauge(&VIEW_FOLLOWING, &[view.name]).set(f64::from(view.state == ViewState::Following));
@@ -116,6 +117,7 @@ impl Log {
 
         let wal = self.wal_stats();
         set(&GARBAGE_BYTES, wal.garbage_bytes);
+        to.counter(&WAL_SYNCS, &[]).absolute(wal.syncs);
         to.counter(&RELOCATED_BYTES, &[]).absolute(wal.relocated_bytes);
 
         let damage = self.damage();

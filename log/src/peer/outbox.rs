@@ -10,7 +10,7 @@
 //! connection delays them instead of filling memory. All other messages are few: an ack per append, and a request per
 //! vote, heartbeat, read or call, whose callers limit how many are in progress.
 use super::handshake::PeerDirectory;
-use crate::{limits::APPEND_ENTRIES, world};
+use crate::{limits::APPEND_ENTRIES, telemetry::work, world};
 use corduroy_proto::{
     packet,
     v1::{AppendBatch, Packet, PeerMessage, peer_message::Body},
@@ -99,6 +99,7 @@ impl Outbox {
 
     /// Sends a message, or queues it behind others. `false`: the connection is lost.
     pub(crate) fn send(&self, message: Body) -> bool {
+        work::count_message(&message);
         let mut load = self.load.lock();
         // On an idle connection there is nothing to overtake or to share a packet with, so this needs no writer task.
         if load.bytes == 0

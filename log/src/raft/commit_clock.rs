@@ -45,9 +45,10 @@ impl CommitClock {
         self.times.lock().expect("bookkeeping does not panic")
     }
 
-    /// Records an append. `vote` is the vote of this replica: only the entries of its own leadership are timed.
-    pub(super) fn appended(&self, last: LogId, vote: Vote) {
+    /// Records an append. `vote` is the vote of this replica: only the entries of its own leadership are counted and timed.
+    pub(super) fn appended(&self, last: LogId, entries: usize, vote: Vote) {
         if vote.node == self.node && vote.term == last.term {
+            self.telemetry.leader_entries.increment(entries as u64);
             let appended = &mut self.times().appended;
             if appended.len() == MAX_TIMED {
                 appended.pop_front();

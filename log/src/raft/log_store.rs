@@ -265,7 +265,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<_> = entries.into_iter().map(|entry| entry_to_wal(&entry)).collect();
         if let (Some(last), Some(vote)) = (entries.last(), self.wal.vote()) {
-            self.clock.appended(last.id, vote);
+            self.clock.appended(last.id, entries.len(), vote);
         }
         self.wal.append(entries, Box::new(move |result| callback.io_completed(result)));
         Ok(())

@@ -12,6 +12,16 @@ declare_metrics! {
     APPEND_FAILURES: Counter "corduroy_append_failures_total" [];
     /// Time of a batch in `queue`, until a `majority` has it, and to `apply` it, at its leader; time of each `sync` of this node's disk.
     COMMIT_STAGE_SECONDS: Histogram "corduroy_commit_stage_seconds" [stage];
+    /// Entries that this node has appended as leader, in all partitions. An entry can hold several appends or commands.
+    LEADER_ENTRIES: Counter "corduroy_leader_entries_total" [];
+    /// Syncs of the write-ahead log.
+    WAL_SYNCS: Counter "corduroy_wal_syncs_total" [];
+    /// Messages that this process has sent to peers: `append`, `commit` (an append without entries), `ack`, `heartbeat` and `heartbeat-ack` (one per partition), `other`.
+    PEER_MESSAGES: Counter "corduroy_peer_messages_total" [kind];
+    /// Writes of this process to connections between nodes. A write can hold many messages.
+    PEER_SOCKET_WRITES: Counter "corduroy_peer_socket_writes_total" [];
+    /// Polls of the tasks of the log and the services in this process. Without the tasks that serve sockets.
+    TASK_POLLS: Counter "corduroy_task_polls_total" [];
     /// From a ping of this node to its answer, also through a detour.
     PEER_ROUND_TRIP_SECONDS: Histogram "corduroy_peer_round_trip_seconds" [peer];
     /// Entries of partitions led here that the peer does not have yet.

@@ -4,7 +4,7 @@
 //!   queue, sync, majority, apply, round trips ─▶ LatencyHistogram ─┬─▶ histograms of the crate `metrics`
 //!                                                       └─▶ the last minute ─▶ Log::latencies
 //!   changes of leader ─▶ counters, a log line, Log::take_leader_changes
-//!   offsets, terms, disk space ─▶ Log::report_gauges, when the caller asks
+//!   offsets, terms, disk space, counts of messages and polls ─▶ Log::report_gauges, when the caller asks
 //! ```
 //!
 //! Metrics go to the global recorder of the crate `metrics`, unless [`Config::recorder`](crate::Config::recorder) is another one. Install
@@ -19,16 +19,19 @@ pub mod catalog;
 mod appends;
 mod latency;
 mod leader_change;
+pub(crate) mod work;
 
 pub use self::{
     latency::{Latency, LatencyHistogram},
     leader_change::{ElectionReason, LeaderChange},
     metric::{Metric, MetricKind, Recorder},
+    work::MessageKind,
 };
 
 pub(crate) use self::appends::AppendMetrics;
 
-use self::catalog::{COMMIT_STAGE_SECONDS, LEADER_CHANGES, LEADERLESS_MILLISECONDS};
+use self::catalog::{COMMIT_STAGE_SECONDS, LEADER_CHANGES, LEADER_ENTRIES, LEADERLESS_MILLISECONDS};
+use metrics::Counter;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -44,6 +47,7 @@ const MAX_LEADER_CHANGES: usize = 4096;
 pub(crate) struct Telemetry {
     pub recorder: Recorder,
     pub appends: AppendMetrics,
+    pub leader_entries: Counter,
     pub queue: Arc<LatencyHistogram>,
     pub sync: Arc<LatencyHistogram>,
     pub majority: Arc<LatencyHistogram>,
@@ -81,7 +85,18 @@ impl Telemetry {
         let timers = Mutex::new([(COMMIT_STAGE_SECONDS.name, stages)].into());
 
         let appends = AppendMetrics::new(&recorder);
-        Telemetry { recorder, appends, queue, sync, majority, apply, timers, leader_changes: Mutex::default() }
+        let leader_entries = recorder.counter(&LEADER_ENTRIES, &[]);
+        Telemetry {
+            recorder,
+            appends,
+            leader_entries,
+            queue,
+            sync,
+            majority,
+            apply,
+            timers,
+            leader_changes: Mutex::default(),
+        }
     }
 
     /// The timer for a histogram with one label. It is created if needed.

@@ -21,6 +21,7 @@ use super::{
 use crate::{
     connection_audit::{ConnectionAudit, RefusalCounter},
     id::NodeId,
+    telemetry::work::SOCKET_WRITES,
     world::{Connection, Net, NetError, Purpose, TunnelEnd, tunnel_bytes, tunnel_packet, yield_now},
 };
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -337,6 +338,7 @@ async fn send(mut stream: WriteHalf<Box<dyn ByteStream>>, mut packets: mpsc::Rec
         add_frame(&first, &mut frames);
         collect(&mut packets, &mut frames).await;
 
+        SOCKET_WRITES.add(1);
         // With TLS, a part that the socket did not take at once waits for the flush.
         if stream.write_all(&frames).await.is_err() || stream.flush().await.is_err() {
             return;
