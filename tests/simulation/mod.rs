@@ -12,6 +12,7 @@ mod isolation;
 mod join;
 mod kept;
 mod members;
+mod messages;
 mod quiet;
 mod repair;
 mod retention;

@@ -1,6 +1,6 @@
-//! Counters of the effects of faults, so that a test can tell whether an injected fault did anything.
+//! Counters of the effects of faults, so that a test can tell whether an injected fault did anything, and of messages.
 use super::{Sim, lock};
-use crate::id::NodeId;
+use crate::{id::NodeId, telemetry::MessageKind};
 
 /// Effects of faults on one node since the simulation began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub struct LinkStats {
     pub dropped: u64,
 }
 
-/// Counters of the effects of faults.
+/// Counters of the effects of faults, and of messages.
 impl Sim {
     /// Returns the counters of a node.
     pub fn node_stats(&self, node: NodeId) -> NodeStats {
@@ -79,5 +79,10 @@ impl Sim {
     /// Returns the counters of the link from one node to another.
     pub fn link_stats(&self, from: NodeId, to: NodeId) -> LinkStats {
         self.universe().link_stats(from, to)
+    }
+
+    /// The number of messages of a kind that have arrived at any node since the simulation began.
+    pub fn delivered_messages(&self, kind: MessageKind) -> u64 {
+        self.universe().delivered_messages(kind)
     }
 }

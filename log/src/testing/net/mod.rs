@@ -16,6 +16,7 @@ use super::{
 use crate::{
     connection_audit::ConnectionAudit,
     id::NodeId,
+    telemetry::{MessageKind, work::message_count},
     world::{Connection, Net, NetError, Purpose, TunnelEnd},
 };
 use corduroy_proto::v1::Packet;
@@ -75,6 +76,8 @@ pub(super) struct Network {
     blocks_detours: bool,
     /// Number of repeated requests. Their ids count down from the maximum, which no caller reaches.
     late_requests: u64,
+    /// Messages that have arrived over all links, indexed by [`MessageKind`].
+    delivered: [u64; MessageKind::ALL.len()],
 }
 
 impl Network {
@@ -105,6 +108,17 @@ impl Universe {
 
     pub(super) fn link_stats(&self, from: NodeId, to: NodeId) -> LinkStats {
         self.link(from, to, |link| link.stats)
+    }
+
+    fn count_messages(&self, packet: &Packet) {
+        let mut network = lock(&self.network);
+        for message in packet.messages.iter().filter_map(|message| message.body.as_ref()) {
+            network.delivered[MessageKind::of(message) as usize] += message_count(message);
+        }
+    }
+
+    pub(super) fn delivered_messages(&self, kind: MessageKind) -> u64 {
+        lock(&self.network).delivered[kind as usize]
     }
 
     /// Draws the latency of the next packet over a link.

@@ -223,6 +223,7 @@ impl Wire {
                 Ok(packet) => packet,
                 Err(error) => return universe.lose(self.0.id, &error.to_string()),
             };
+            universe.count_messages(&packet);
             if side == Side::Caller && universe.link(sender.node, receiver.node, Link::draw_repeat) {
                 universe.repeat(sender.node, receiver.node, packet.clone());
             }
