@@ -9,6 +9,7 @@ mod load;
 use super::{
     DataArgs, Report,
     cluster::Cluster,
+    counts::{CountMeter, Counts},
     cpu::{CpuClock, CpuSeconds},
     idle,
     latencies::{Latencies, rounded},
@@ -90,6 +91,8 @@ pub(super) struct AppendReport {
     cpu_seconds: Option<CpuSeconds>,
     /// CPU time of the client and the nodes.
     cpu_micros_per_record: Option<f64>,
+    /// Of the whole load, too. An operation is a batch.
+    counts: Option<Counts>,
     verified: StoredCheck,
 }
 
@@ -123,12 +126,15 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
     let client = cluster.client(window).await?;
     eprintln!("appending for {WARM_UP:?} of warm-up and {} s", args.seconds);
     let pids = cluster.pids();
+    let mut meter = CountMeter::new(cluster)?;
+    meter.start().await;
     let before = CpuClock::read(&pids);
     let result = tokio::select! {
         result = load(args, &client, kafka_ports) => result?,
         failure = cluster.node_failure() => return Err(failure),
     };
     let cpu_seconds = before.zip(CpuClock::read(&pids)).map(|(before, after)| after.since(before));
+    let counts = meter.finish(result.acknowledged / u64::from(args.batch)).await;
     let stored = count_stored(&client, args.partitions).await?;
     let seconds = args.seconds as f64;
     let bytes = result.measured as f64 * f64::from(args.record_bytes);
@@ -147,6 +153,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
         ack: result.latencies,
         cpu_seconds,
         cpu_micros_per_record: cpu_seconds.map(|cpu| rounded(cpu.total() * 1e6 / result.acknowledged.max(1) as f64)),
+        counts,
         verified: StoredCheck {
             acknowledged: result.acknowledged,
             unknown: result.unknown,
@@ -240,11 +247,12 @@ impl Report for AppendReport {
         let verified = &self.verified;
         let cpu = self.cpu_seconds.zip(self.cpu_micros_per_record);
         let cpu = cpu.map_or_else(String::new, |(cpu, record)| format!("\n  {cpu}; {record} us per record"));
+        let counts = Counts::line(self.counts.as_ref(), "batch");
         format!(
             "append: {} nodes, replication {}, {} partitions, batches of {} records of {} B, {} batches in flight per \
              partition\n\
              \x20 {} records/s, {} MB/s, synced by a majority ({} records in {} s)\n\
-             \x20 latency: {}{cpu}\n\
+             \x20 latency: {}{cpu}{counts}\n\
              \x20 verified: {} records acknowledged, {} of unknown outcome, {} refused; {} stored: {}",
             self.nodes,
             self.replication,

@@ -3,6 +3,7 @@ use super::{
     DataArgs, Report,
     cluster::Cluster,
     cluster_runner::ClusterRunner,
+    counts::{CountMeter, Counts},
     cpu::{CpuClock, CpuMillis},
     latencies::Latencies,
 };
@@ -101,6 +102,7 @@ struct Measurement {
     latencies: Latencies,
     /// CPU time per command. `None` if the system does not report it.
     cpu_millis: Option<CpuMillis>,
+    counts: Option<Counts>,
 }
 
 pub(super) async fn measure(args: &Args, runner: &mut ClusterRunner) -> Result<CommandsReport, Failure> {
@@ -163,6 +165,8 @@ async fn closed_loop<F: Future<Output = Result<(), Failure>> + Send>(
     cluster: &Cluster,
     send: impl FnOnce(u64, u64) -> F + Clone + Send + 'static,
 ) -> Result<Measurement, Failure> {
+    let mut meter = CountMeter::new(cluster)?;
+    meter.start().await;
     let before = CpuClock::read(&cluster.pids());
     let began = Instant::now();
     let mut running = JoinSet::<Result<Vec<Duration>, Failure>>::new();
@@ -185,14 +189,16 @@ async fn closed_loop<F: Future<Output = Result<(), Failure>> + Send>(
     }
     let per_second = (latencies.count() as f64 / began.elapsed().as_secs_f64()).round();
     let cpu = before.zip(CpuClock::read(&cluster.pids())).map(|(before, after)| after.since(before));
-    Ok(Measurement { per_second, cpu_millis: cpu.map(|cpu| cpu.per_operation(latencies.count())), latencies })
+    let counts = meter.finish(latencies.count()).await;
+    Ok(Measurement { per_second, counts, cpu_millis: cpu.map(|cpu| cpu.per_operation(latencies.count())), latencies })
 }
 
 impl Report for CommandsReport {
     fn text(&self) -> String {
-        let line = |how: &str, Measurement { per_second, latencies, cpu_millis }: &Measurement| {
+        let line = |how: &str, Measurement { per_second, latencies, cpu_millis, counts }: &Measurement| {
             let cpu = cpu_millis.map_or_else(String::new, |millis| format!("; CPU per command: {millis}"));
-            format!("{how}, {} callers: {per_second} commands/s, {}{cpu}", self.callers, latencies.text())
+            let counts = Counts::line(counts.as_ref(), "command");
+            format!("{how}, {} callers: {per_second} commands/s, {}{cpu}{counts}", self.callers, latencies.text())
         };
         [line("over HTTP", &self.http), line("in process", &self.in_process)].join("\n")
     }

@@ -5,6 +5,7 @@
 use super::{
     ClusterRunner, DataArgs, Report,
     cluster::Cluster,
+    counts::{CountMeter, Counts},
     cpu::CpuClock,
     idle::{self, IdleCost},
     latencies::{Latencies, rounded},
@@ -89,6 +90,8 @@ struct Row {
     records_per_second: u64,
     /// CPU time of the client and the nodes.
     cpu_micros_per_record: Option<f64>,
+    /// Of the whole load, including the warm-up. An operation is a request.
+    counts: Option<Counts>,
     #[serde(rename = "ackMs")]
     ack: Latencies,
 }
@@ -128,6 +131,8 @@ async fn row(args: &Args, partitions: u32, cluster: &mut Cluster) -> Result<Row,
     eprintln!("appending for {WARM_UP:?} of warm-up and {time:?}");
     let client = cluster.client(8 << 20).await?;
     let pids = cluster.pids();
+    let mut meter = CountMeter::new(cluster)?;
+    meter.start().await;
     let worker = Worker {
         targets: targets::of_topic(TOPIC, partitions).into(),
         client,
@@ -146,6 +151,7 @@ async fn row(args: &Args, partitions: u32, cluster: &mut Cluster) -> Result<Row,
         idle,
         records_per_second: (done.measured as f64 / time.as_secs_f64()) as u64,
         cpu_micros_per_record: cpu.map(|cpu| rounded(cpu * 1e6 / done.records.max(1) as f64)),
+        counts: meter.finish(done.records / u64::from(args.batch)).await,
         ack: done.ack,
     })
 }
@@ -210,6 +216,13 @@ impl Worker {
 }
 
 impl Row {
+    fn counts_text(&self) -> String {
+        match &self.counts {
+            Some(counts) => format!("\nwith {} partitions:{}", self.partitions, Counts::line(Some(counts), "request")),
+            None => String::new(),
+        }
+    }
+
     fn cells(&self) -> Vec<String> {
         let [percent, resident] = self.idle.cells();
         vec![
@@ -237,9 +250,10 @@ impl Report for GrowthReport {
             "p50 ms",
             "p99 ms",
         ];
+        let counts: String = self.rows.iter().map(Row::counts_text).collect();
         format!(
             "growth: {} nodes, {} records of {} B per request, {} requests in flight; memory and idle CPU time of all \
-             nodes together\n{}",
+             nodes together\n{}{counts}",
             self.nodes,
             self.batch,
             self.record_bytes,

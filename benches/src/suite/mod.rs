@@ -41,6 +41,7 @@ mod timeline;
 
 mod record_check;
 
+mod counts;
 mod cpu;
 mod machine;
 mod memory;

@@ -18,6 +18,7 @@ use super::{
     DataArgs, Report,
     cluster::Cluster,
     cluster_runner::ClusterRunner,
+    counts::{CountMeter, Counts},
     cpu::{CpuClock, CpuMillis},
     latencies::Latencies,
 };
@@ -97,8 +98,8 @@ struct OpenLoop {
     /// Number of checkouts that needed a retry.
     #[serde(rename = "askedAgain")]
     retried: u64,
-    /// CPU time per confirmed checkout. `None` if the system does not report it.
-    cpu_millis: Option<CpuMillis>,
+    #[serde(flatten)]
+    cost: Cost,
 }
 
 /// Measurement of the maximum throughput.
@@ -108,8 +109,23 @@ struct ClosedLoop {
     callers: usize,
     per_second: f64,
     latencies: Latencies,
-    /// CPU time per confirmed checkout. `None` if the system does not report it.
+    #[serde(flatten)]
+    cost: Cost,
+}
+
+/// The cost of a confirmed checkout.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Cost {
+    /// `None` if the system does not report CPU time.
     cpu_millis: Option<CpuMillis>,
+    counts: Option<Counts>,
+}
+
+/// A load that has run, and its cost.
+struct MeasuredRun {
+    run: Run,
+    cost: Cost,
 }
 
 /// Measurement at a fixed rate while a leader is killed.
@@ -146,22 +162,21 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CheckoutReport, Failu
     let mut load = Load::new(shop.http.clone(), orders);
     // Warm-up, until connections, caches and leaders are stable.
     let mut results = load.open(200.0, Duration::from_secs(2)).await.results;
-    let pids = cluster.pids();
     let duration = Duration::from_secs_f64(args.seconds);
     let mut open = Vec::new();
     for rate in &args.rates {
         eprintln!("open loop at {rate} checkouts/s for {} s", args.seconds);
         tokio::time::sleep(PAUSE).await;
-        let (run, cpu_millis) = measure_cpu(&pids, load.open(*rate, duration)).await;
+        let MeasuredRun { run, cost } = measure_cost(cluster, load.open(*rate, duration)).await?;
         results.add(&run.results);
-        open.push(OpenLoop { per_second: *rate, latencies: run.latencies, retried: run.retried, cpu_millis });
+        open.push(OpenLoop { per_second: *rate, latencies: run.latencies, retried: run.retried, cost });
     }
     eprintln!("closed loop with {} callers for {} s", args.callers, args.seconds);
     tokio::time::sleep(PAUSE).await;
-    let (run, cpu_millis) = measure_cpu(&pids, load.closed(args.callers, duration)).await;
+    let MeasuredRun { run, cost } = measure_cost(cluster, load.closed(args.callers, duration)).await?;
     results.add(&run.results);
     let per_second = (run.results.confirmed.len() as f64 / run.took.as_secs_f64()).round();
-    let closed = ClosedLoop { callers: args.callers, per_second, latencies: run.latencies, cpu_millis };
+    let closed = ClosedLoop { callers: args.callers, per_second, latencies: run.latencies, cost };
     let killed = if args.no_kill { None } else { Some(kill(args, cluster, &mut load, &mut results).await?) };
     Ok(CheckoutReport {
         partitions: cluster.admin()?.cluster().await?.partitions.iter().filter(|at| at.topic == "order").count(),
@@ -175,13 +190,18 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CheckoutReport, Failu
     })
 }
 
-/// Runs a load. Returns its CPU time per confirmed checkout too.
-async fn measure_cpu(pids: &[u32], load: impl Future<Output = Run>) -> (Run, Option<CpuMillis>) {
-    let before = CpuClock::read(pids);
+async fn measure_cost(cluster: &Cluster, load: impl Future<Output = Run>) -> Result<MeasuredRun, Failure> {
+    let pids = cluster.pids();
+    let mut meter = CountMeter::new(cluster)?;
+    meter.start().await;
+    let before = CpuClock::read(&pids);
     let run = load.await;
-    let cpu = before.zip(CpuClock::read(pids)).map(|(before, after)| after.since(before));
-    let cpu_millis = cpu.map(|cpu| cpu.per_operation(run.results.confirmed.len() as u64));
-    (run, cpu_millis)
+
+    let cpu = before.zip(CpuClock::read(&pids)).map(|(before, after)| after.since(before));
+    let confirmed = run.results.confirmed.len() as u64;
+    let counts = meter.finish(confirmed).await;
+    let cost = Cost { cpu_millis: cpu.map(|cpu| cpu.per_operation(confirmed)), counts };
+    Ok(MeasuredRun { run, cost })
 }
 
 async fn kill(
@@ -215,24 +235,27 @@ async fn kill(
     })
 }
 
-/// The end of a measurement's line.
-fn cpu_text(cpu_millis: Option<CpuMillis>) -> String {
-    cpu_millis.map_or_else(String::new, |millis| format!("; CPU per checkout: {millis}"))
+impl Cost {
+    /// The end of a measurement's line, and the line of its counts.
+    fn text(&self) -> String {
+        let cpu = self.cpu_millis.map_or_else(String::new, |millis| format!("; CPU per checkout: {millis}"));
+        format!("{cpu}{}", Counts::line(self.counts.as_ref(), "checkout"))
+    }
 }
 
 impl Report for CheckoutReport {
     fn text(&self) -> String {
         let mut lines = vec![format!("checkout: {NODES} nodes, partitions per service: {}", self.partitions)];
-        for OpenLoop { per_second, latencies, retried, cpu_millis } in &self.open {
+        for OpenLoop { per_second, latencies, retried, cost } in &self.open {
             let retries = if *retried > 0 { format!(", {retried} retried") } else { String::new() };
             let latencies = latencies.text();
-            let cpu = cpu_text(*cpu_millis);
-            lines.push(format!("open loop, {per_second} checkouts/s: {latencies}{retries}{cpu}"));
+            let cost = cost.text();
+            lines.push(format!("open loop, {per_second} checkouts/s: {latencies}{retries}{cost}"));
         }
-        let ClosedLoop { callers, per_second, latencies, cpu_millis } = &self.closed;
+        let ClosedLoop { callers, per_second, latencies, cost } = &self.closed;
         let latencies = latencies.text();
-        let cpu = cpu_text(*cpu_millis);
-        lines.push(format!("closed loop, {callers} callers: {per_second} checkouts/s, {latencies}{cpu}"));
+        let cost = cost.text();
+        lines.push(format!("closed loop, {callers} callers: {per_second} checkouts/s, {latencies}{cost}"));
         if let Some(LeaderKill { per_second, latencies, longest_gap_ms, retried }) = &self.killed {
             lines.push(format!(
                 "leader killed at {per_second} checkouts/s: longest gap {longest_gap_ms} ms, {retried} retried, {}",

@@ -18,6 +18,7 @@ mod transport;
 use super::{
     DataArgs, Report,
     cluster::Cluster,
+    counts::{CountMeter, Counts},
     latencies::{Latencies, rounded},
     leaders::create_topic_led_by,
 };
@@ -89,6 +90,14 @@ pub(super) struct LatencyReport {
     /// With a rate: time from the scheduled time of an append until the benchmark sent it. Included in the latencies.
     #[serde(rename = "sentLateMs")]
     delay: Option<Latencies>,
+    /// Of all transports together. An operation is an append.
+    counts: Option<Counts>,
+}
+
+/// The result of [`measure_alternating`].
+struct Measurement {
+    transports: [MeasuredTransport; 3],
+    counts: Option<Counts>,
 }
 
 pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<LatencyReport, Failure> {
@@ -115,13 +124,14 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Latenc
     let mut task = JoinSet::new();
     task.spawn(measure_alternating(
         transports.map(MeasuredTransport::new),
+        CountMeter::new(cluster)?,
         value,
         Duration::from_secs(args.seconds),
         args.rate,
     ));
-    let transports = tokio::select! {
+    let Measurement { transports, counts } = tokio::select! {
         done = task.join_next() => match done {
-            Some(Ok(transports)) => transports?,
+            Some(Ok(measurement)) => measurement?,
             Some(Err(error)) => return Err(Failure::refused(format!("the measuring task failed: {error}"))),
             None => unreachable!("one task was spawned"),
         },
@@ -144,6 +154,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Latenc
         grpc_adds_ms,
         rate: args.rate,
         delay: args.rate.map(|_| delay),
+        counts,
     })
 }
 
@@ -174,14 +185,17 @@ fn failed(error: LogError) -> Failure {
 /// Measures each transport for `time`, in turns.
 async fn measure_alternating(
     mut transports: [MeasuredTransport; 3],
+    mut meter: CountMeter,
     value: Bytes,
     time: Duration,
     rate: Option<u32>,
-) -> Result<[MeasuredTransport; 3], Failure> {
+) -> Result<Measurement, Failure> {
     for transport in &mut transports {
         transport.run_for(&value, WARM_UP, rate).await?;
         transport.reset();
     }
+
+    meter.start().await;
     let mut left = time;
     while left > Duration::ZERO {
         let slice = SLICE.min(left);
@@ -190,7 +204,10 @@ async fn measure_alternating(
         }
         left -= slice;
     }
-    Ok(transports)
+
+    let appends: u64 = transports.iter().map(|transport| transport.latencies.count()).sum();
+    let counts = meter.finish(appends).await;
+    Ok(Measurement { transports, counts })
 }
 
 impl Report for LatencyReport {
@@ -200,12 +217,13 @@ impl Report for LatencyReport {
             .map_or("one at a time".to_owned(), |rate| format!("at {rate}/s, measured from the scheduled time"));
         let delay =
             self.delay.as_ref().map_or(String::new(), |delay| format!("\n  of that, sent late by    {}", delay.text()));
+        let counts = Counts::line(self.counts.as_ref(), "append");
         format!(
             "latency: {} nodes, appends of {} B {how}, synced by a majority, {} s each\n\
              \x20 in process             {}\n\
              \x20 gRPC, same leader      {}\n\
              \x20 gRPC, another process  {}\n\
-             \x20 gRPC adds {:.3} ms to the median of the same leader{delay}",
+             \x20 gRPC adds {:.3} ms to the median of the same leader{delay}{counts}",
             self.nodes,
             self.record_bytes,
             self.seconds,
