@@ -22,6 +22,29 @@ pub struct Topic {
     pub retention: Retention,
 }
 
+impl Topic {
+    /// Checks that the topic can grow to `total` partitions. `limit` is the maximum number of partitions per topic.
+    ///
+    /// # Errors
+    /// [`LogError::Invalid`] with the reason.
+    pub fn check_growth(&self, total: u32, limit: u32) -> Result<(), LogError> {
+        let name = &self.name;
+        let count = self.partitions.len();
+        let why = if self.service.as_ref() == Some(name) {
+            "it is the topic of a service, whose aggregates cannot move. Add a successor service".to_owned()
+        } else if self.key_index {
+            "its key index needs each key to stay in its partition. Copy the records to a new topic".to_owned()
+        } else if total as usize <= count {
+            format!("it has {count}, and partitions can only be added")
+        } else if total > limit {
+            format!("the limit is {limit}. Raise limits.partitions")
+        } else {
+            return Ok(());
+        };
+        Err(LogError::Invalid(format!("topic {name:?} cannot get {total} partitions: {why}")))
+    }
+}
+
 /// Maximum length of a topic name in bytes, as in Kafka.
 pub const TOPIC_NAME_BYTES: usize = 249;
 /// Maximum length of other names in bytes, and of the part of an invalid name that an error quotes.

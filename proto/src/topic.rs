@@ -8,7 +8,7 @@ pub struct NewTopic {
     /// Up to 249 of A-Z, a-z, 0-9, '.', '_' and '-', beginning with a letter or a digit. One '_' in front of such a name marks
     /// a topic of the nodes themselves, which their clients cannot create or write.
     pub name: String,
-    /// Number of partitions: at least 1, and fixed for the life of the topic.
+    /// Number of partitions: at least 1. A topic without a key index can get more later, unless it holds a service.
     pub partitions: u32,
     /// Replicas per partition. `None`: 3, or the number of nodes while there are fewer.
     pub replication: Option<u32>,

@@ -3,7 +3,8 @@ use crate::simulation::retention::{
     BY_SIZE, LISTENER, SECOND, TABLE, TOPIC, append, bounds, check_records, id_of, retaining, start, wait_until,
 };
 use corduroy_log::{
-    AccessGrant, CommandBatch, Log, LogError, MemberState, NewRecord, NewTopic, NodeId, Offset, PartitionId, Timestamp,
+    AccessGrant, CommandBatch, Consistency, Log, LogError, MemberState, NewRecord, NewTopic, NodeId, Offset,
+    PartitionId, Timestamp,
     backup::{BackupError, RestoreSource},
     testing::{Corruption, RestoredCluster, Sim, SimCluster},
     world,
@@ -94,6 +95,72 @@ fn restored_cluster_has_all_records_and_grows_to_three_nodes() {
         for node in restored.nodes() {
             assert!(check_records(&restored, node, TABLE, 660).await > old_start, "the retention works again");
         }
+    });
+}
+
+/// Grows the topic while the leader of its first partition dies and each old partition gets an append.
+async fn grow_under_faults(cluster: &SimCluster, before: u32, total: u32) {
+    let victim = cluster.await_leader(TOPIC, 0).await;
+    let asked = cluster.running().into_iter().find(|node| *node != victim).unwrap();
+    let growing = cluster.on(asked, async move |log: Log| {
+        for _ in 0..20 {
+            if log.add_partitions(TOPIC, total).await.is_ok() {
+                return;
+            }
+            world::sleep(SECOND).await;
+        }
+        panic!("the topic does not grow to {total} partitions");
+    });
+
+    append_to_each(cluster, before).await;
+    cluster.kill(victim);
+    append_to_each(cluster, before).await;
+    growing.await.unwrap();
+
+    cluster.restart(victim).await.unwrap();
+    cluster.ready().await;
+    append_to_each(cluster, total).await;
+}
+
+async fn append_to_each(cluster: &SimCluster, partitions: u32) {
+    for partition in 0..partitions {
+        cluster.append(TOPIC, partition, vec![NewRecord::new("click")]).await.unwrap();
+    }
+}
+
+/// Checks the end of each partition, and that the cursor is at 1 in the first one and at 0 in the others.
+async fn check_grown(cluster: &SimCluster, node: NodeId, ends: &'static [Offset]) {
+    let check = async move |log: Log| {
+        assert_eq!(log.topic(TOPIC).unwrap().partitions.len(), ends.len());
+        for (partition, end) in (0..).zip(ends) {
+            assert_eq!(log.offsets(TOPIC, partition, Consistency::Linearizable).await.unwrap(), 0..*end);
+            let cursors = log.cursors(TOPIC, partition, "", 10, Consistency::Linearizable).await.unwrap();
+            assert_eq!(cursors["mailer"].offset, u64::from(partition == 0));
+        }
+    };
+    cluster.on(node, check).await.unwrap();
+}
+
+#[test]
+fn topic_grows_while_leaders_die_and_is_restored_between_steps() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 3);
+        cluster.start().await;
+        cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap();
+        append_to_each(&cluster, 1).await;
+        cluster.on(1, async |log: Log| log.commit_cursor(TOPIC, 0, "mailer", 1, 0, "").await).await.unwrap().unwrap();
+
+        grow_under_faults(&cluster, 1, 3).await;
+        cluster.back_up(VAULT).await.unwrap();
+        grow_under_faults(&cluster, 3, 8).await;
+        check_grown(&cluster, 1, &[7, 4, 4, 1, 1, 1, 1, 1]).await;
+
+        let shrunk = cluster.on(1, async |log: Log| log.add_partitions(TOPIC, 3).await).await.unwrap();
+        assert!(matches!(shrunk, Err(LogError::Invalid(_))), "{shrunk:?}");
+
+        let restored = restore(&cluster).await.cluster;
+        check_grown(&restored, VAULT, &[4, 1, 1]).await;
     });
 }
 

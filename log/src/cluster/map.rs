@@ -109,6 +109,12 @@ impl Map {
                 }
             }
             Event::TopicAltered(altered) => self.alter_topic(altered),
+            Event::PartitionsAdded(added) => self.add_partitions(added),
+            Event::CursorsInherited(pb::CursorsInherited { topic_id, partitions }) => {
+                if let Some(topic) = self.topic_with_count(topic_id, partitions) {
+                    topic.inherits_from = None;
+                }
+            }
             Event::PartitionForced(forced) => self.force(forced, offset),
             Event::ClusterRestored(restored) => self.restore(restored, offset),
             Event::ClusterResumed(pb::ClusterResumed { time }) => {
@@ -142,6 +148,22 @@ impl Map {
             topic.is_paused = is_paused.unwrap_or(topic.is_paused);
             topic.kafka = kafka.unwrap_or(topic.kafka);
         }
+    }
+
+    fn add_partitions(&mut self, pb::PartitionsAdded { topic_id, before, partitions }: pb::PartitionsAdded) {
+        let mut replicas = partitions.iter().flat_map(|placed| &placed.replicas);
+        if replicas.any(|node| self.removed.contains_key(node)) {
+            return;
+        }
+
+        if let Some(topic) = self.topic_with_count(topic_id, before) {
+            topic.grow(partitions);
+        }
+    }
+
+    /// The topic with this id, if it has this number of partitions.
+    fn topic_with_count(&mut self, id: u32, partitions: u32) -> Option<&mut TopicPlan> {
+        self.topics.values_mut().find(|topic| topic.id == id && topic.partitions.len() == partitions as usize)
     }
 
     /// Applies a restore from a backup: all old nodes count as removed, and the first node of the new cluster gets every partition.

@@ -54,13 +54,7 @@ impl Controller {
             candidates(&new, &nodes, &map.nodes)?
         };
 
-        let is_running = |node: &NodeId| *node == self.host.node || self.host.peers.is_connected(*node);
-        let running: Vec<NodeId> = nodes.iter().copied().filter(is_running).collect();
-        // Nodes that are down get replicas too, unless a partition could lack a majority because of them. Such a partition works at
-        // once, and need not move when the nodes are back.
-        let may_lack_majority = 2 * (nodes.len() - running.len()) >= replicas as usize;
-        let nodes = if may_lack_majority && running.len() >= replicas as usize { running } else { nodes };
-
+        let nodes = self.usable_nodes(nodes, replicas);
         let request: Bytes = self.host.env.rng.next_id().to_vec().into();
         let placed = place(&new.name, new.partitions, replicas, &nodes, &self.map.get());
         let created = pb::TopicCreated {
@@ -84,6 +78,57 @@ impl Controller {
             }
             _ => Err(LogError::TopicExists(new.name)),
         }
+    }
+
+    /// The candidates on which new partitions with this number of replicas are placed.
+    fn usable_nodes(&self, nodes: Vec<NodeId>, replicas: u32) -> Vec<NodeId> {
+        let is_running = |node: &NodeId| *node == self.host.node || self.host.peers.is_connected(*node);
+        let running: Vec<NodeId> = nodes.iter().copied().filter(is_running).collect();
+
+        // Nodes that are down get replicas too, unless a partition could lack a majority because of them. Such a partition works at
+        // once, and need not move when the nodes are back.
+        let may_lack_majority = 2 * (nodes.len() - running.len()) >= replicas as usize;
+        if may_lack_majority && running.len() >= replicas as usize { running } else { nodes }
+    }
+
+    /// Adds partitions until a topic has `total`. Returns when this node has applied it.
+    pub(crate) async fn add_partitions(&self, name: &str, total: u32) -> Result<Topic, LogError> {
+        if name.starts_with('_') {
+            return Err(LogError::Invalid(format!("{name} is a topic of the nodes, and cannot get more partitions")));
+        }
+        self.refresh_map_in_time().await?;
+
+        let plan = self.map.get().topics.get(name).cloned();
+        let plan = plan.ok_or_else(|| self.missing_topic(name))?;
+        let before = plan.partitions.len() as u32;
+        let current = topic(&self.map.get(), name, &plan);
+        if total == before {
+            return Ok(current);
+        }
+        current.check_growth(total, self.host.limits.partitions)?;
+
+        let partitions = self.place_added(name, &plan, total)?;
+        self.propose(Event::PartitionsAdded(pb::PartitionsAdded { topic_id: plan.id, before, partitions })).await?;
+
+        let map = self.map.get();
+        match map.topics.get(name).filter(|grown| grown.id == plan.id) {
+            Some(grown) if grown.partitions.len() >= total as usize => Ok(topic(&map, name, grown)),
+            Some(_) => Err(LogError::Unavailable(format!("topic {name:?} or its nodes have just changed: try again"))),
+            None => Err(LogError::UnknownTopic(name.into())),
+        }
+    }
+
+    /// Places the partitions that a topic lacks, as if it were created with `total`.
+    fn place_added(&self, name: &str, plan: &TopicPlan, total: u32) -> Result<Vec<pb::PartitionPlacement>, LogError> {
+        let replication = (plan.replication > 0).then_some(plan.replication);
+        let wanted = NewTopic { replication, service: plan.service.clone(), ..NewTopic::new(name, total) };
+        let staying = self.members.staying();
+        let Candidates { nodes, replicas } = candidates(&wanted, &staying, &self.map.get().nodes)?;
+
+        let nodes = self.usable_nodes(nodes, replicas);
+        let placed = place(name, total, replicas, &nodes, &self.map.get());
+        let added = placed.into_iter().skip(plan.partitions.len());
+        Ok(added.map(|replicas| pb::PartitionPlacement { replicas }).collect())
     }
 
     /// Changes the number of replicas per partition. Returns when this node has applied it; the planner creates and

@@ -80,6 +80,24 @@ impl Log {
         name: &str,
         consistency: Consistency,
     ) -> Result<Option<Cursor>, LogError> {
+        // Look at the map first: the cursor may be inherited while it is read.
+        let inherits_from = self.inherits_from(topic).filter(|first| *first <= partition);
+        let stored = self.stored_cursor(topic, partition, name, consistency).await?;
+
+        match inherits_from {
+            Some(first) if stored.is_none() => self.inherited_cursor(topic, first, name).await,
+            _ => Ok(stored),
+        }
+    }
+
+    /// The cursor that a partition itself has stored.
+    pub(super) async fn stored_cursor(
+        &self,
+        topic: &str,
+        partition: u32,
+        name: &str,
+        consistency: Consistency,
+    ) -> Result<Option<Cursor>, LogError> {
         let (consistency, session_offset) = consistency.to_wire();
         let read = Action::Read(Read { limit: 1, is_exact: true, consistency, session_offset });
         Ok(self.call_cursors(topic, partition, name, read).await?.pop().map(|(_, cursor)| cursor))

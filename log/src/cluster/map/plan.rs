@@ -32,6 +32,8 @@ pub(crate) struct TopicPlan {
     pub is_paused: bool,
     /// How often its settings were altered.
     pub alterations: u64,
+    /// The first added partition that may still lack the cursors of the older ones. `None`: none does.
+    pub inherits_from: Option<u32>,
     pub partitions: Vec<PartitionPlan>,
 }
 
@@ -48,8 +50,20 @@ impl TopicPlan {
             kafka: created.kafka.unwrap_or_default(),
             is_paused: false,
             alterations: 0,
+            inherits_from: None,
             partitions: created.partitions.into_iter().map(|placed| PartitionPlan::new(placed.replicas)).collect(),
         }
+    }
+
+    /// Adds partitions. Each partition keeps its share of a retention by size: a smaller one would delete records at once.
+    pub(super) fn grow(&mut self, added: Vec<pb::PartitionPlacement>) {
+        let before = self.partitions.len() as u32;
+        self.partitions.extend(added.into_iter().map(|placed| PartitionPlan::new(placed.replicas)));
+        self.inherits_from.get_or_insert(before);
+
+        let share = self.retention.bytes.map(|bytes| bytes.div_ceil(u64::from(before.max(1))));
+        self.retention.bytes = share.map(|share| share.saturating_mul(self.partitions.len() as u64));
+        self.alterations = self.alterations.wrapping_add(1);
     }
 
     /// The settings that its partitions need to apply batches (`partition::fold`).
@@ -64,6 +78,7 @@ impl TopicPlan {
         let mut topic = TopicPlan {
             is_paused: state.is_paused,
             alterations: state.alterations,
+            inherits_from: state.inherits_from,
             ..TopicPlan::new(state.id, created)
         };
 
@@ -92,6 +107,7 @@ impl TopicPlan {
             created: Some(created),
             partitions,
             alterations: self.alterations,
+            inherits_from: self.inherits_from,
             is_paused: self.is_paused,
         }
     }
@@ -100,7 +116,7 @@ impl TopicPlan {
 /// Where the replicas of a partition are, and where they should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PartitionPlan {
-    /// Replicas at the creation of the topic. Only they may start the Raft group, with this list.
+    /// Replicas at the creation of the partition. Only they may start the Raft group, with this list.
     pub founders: Vec<NodeId>,
     /// The nodes with a replica, the preferred leader first. Clients use these.
     pub replicas: Vec<NodeId>,

@@ -394,3 +394,47 @@ fn full_cluster_takes_only_a_node_that_replaces_another() {
     assert!((1..=64).all(|number| join(number, 0).is_some()));
     assert_eq!([join(65, 0), join(65, 7)], [None, Some(65)]);
 }
+
+fn added(topic_id: u32, before: u32, count: usize) -> Event {
+    let partitions = vec![pb::PartitionPlacement { replicas: vec![3, 1, 2] }; count];
+    Event::PartitionsAdded(pb::PartitionsAdded { topic_id, before, partitions })
+}
+
+#[test]
+fn added_partitions_scale_the_retention_once() {
+    let mut map = Map::default();
+    map.apply(0, created("order", "a"));
+    map.topics.get_mut("order").unwrap().retention.bytes = Some(1000);
+
+    for event in [added(1, 1, 2), added(1, 1, 2), added(2, 3, 1)] {
+        map.apply(map.next, event);
+    }
+
+    let topic = &map.topics["order"];
+    assert_eq!((topic.partitions.len(), topic.retention.bytes), (3, Some(3000)));
+    assert_eq!(topic.partitions[2].founders, [3, 1, 2]);
+    assert_eq!(Map::from(pb::ClusterState::from(&map)), map);
+}
+
+#[test]
+fn partitions_on_a_removed_node_are_not_added() {
+    let mut map = Map::default();
+    map.apply(0, created("order", "a"));
+    map.removed.insert(3, Timestamp(1));
+
+    map.apply(1, added(1, 1, 2));
+    assert_eq!(map.topics["order"].partitions.len(), 1);
+}
+
+#[test]
+fn cursors_are_inherited_until_all_added_partitions_have_them() {
+    let inherited = |partitions| Event::CursorsInherited(pb::CursorsInherited { topic_id: 1, partitions });
+    let mut map = Map::default();
+    for event in [created("order", "a"), added(1, 1, 2), added(1, 3, 5), inherited(3)] {
+        map.apply(map.next, event);
+    }
+    assert_eq!(map.topics["order"].inherits_from, Some(1));
+
+    map.apply(map.next, inherited(8));
+    assert_eq!(map.topics["order"].inherits_from, None);
+}

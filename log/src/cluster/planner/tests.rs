@@ -16,6 +16,7 @@ fn topic(id: u32, replication: u32, partitions: Vec<Vec<NodeId>>) -> TopicPlan {
         kafka: Default::default(),
         is_paused: false,
         alterations: 0,
+        inherits_from: None,
         partitions,
     }
 }
