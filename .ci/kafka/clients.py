@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 import aiokafka
 import confluent_kafka as confluent
 import kafka
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic, OffsetSpec
 
 from cluster import NODES, Mesh, background, until, up
 
@@ -156,6 +156,9 @@ def topic_settings(settings):
     create_topic(admin, "short", {"retention.ms": "60000", "retention.bytes": "1000"}, partitions=2)
     create_topic(admin, "copy", described("short"))
     assert described("copy") == described("short") and retention() == ["60000", "1000"]
+    only(admin.create_partitions([NewPartitions("short", 5)]))
+    assert len(admin.list_topics("short").topics["short"].partitions) == 5 and retention() == ["60000", "1000"]
+    assert "can only be added" in refusal(lambda: only(admin.create_partitions([NewPartitions("short", 3)])))
     alter("short", "retention.ms", "1000", validate_only=True)
     alter("short", "retention.bytes", None)
     assert retention() == ["60000", "-1"]

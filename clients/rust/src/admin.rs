@@ -104,7 +104,7 @@ pub struct TopicInfo {
     pub id: u32,
     /// Name of the topic.
     pub name: String,
-    /// Number of partitions. It never changes.
+    /// Number of partitions. [`Admin::add_partitions`] raises it.
     pub partitions: u32,
     /// Replicas per partition.
     pub replication: u32,
@@ -309,7 +309,7 @@ impl Admin {
     /// ```
     pub async fn set_retention(&self, name: &str, retention: Retention) -> Result<TopicInfo, Error> {
         let retention = Some(retention.into());
-        self.alter(v1::AlterTopicRequest { name: name.to_owned(), replication: 0, retention }).await
+        self.alter(v1::AlterTopicRequest { name: name.to_owned(), replication: 0, retention, partitions: 0 }).await
     }
 
     /// Asks every node for its status, and merges the answers. Nodes that do not answer are included as not ready.

@@ -155,7 +155,19 @@ impl Admin {
     /// # Errors
     /// `UnknownTopic`; `Invalid` if there are not enough nodes; `NotAllowed`, `Unavailable`, `UnknownOutcome`.
     pub async fn set_replication(&self, name: &str, replication: u32) -> Result<TopicInfo, Error> {
-        self.alter(v1::AlterTopicRequest { name: name.to_owned(), replication, retention: None }).await
+        self.alter(v1::AlterTopicRequest { name: name.to_owned(), replication, ..Default::default() }).await
+    }
+
+    /// Adds partitions until a topic has `total`. Succeeds if it has that many already.
+    ///
+    /// No record moves. Keys change their partition, so the order of a key's records across the change is not kept. A retention
+    /// by size grows in proportion, and each existing cursor begins the new partitions at offset 0.
+    ///
+    /// # Errors
+    /// `UnknownTopic`; `Invalid` for fewer partitions, more than the limit, a key index, or a topic of a service or of the nodes;
+    /// `NotAllowed`, `Unavailable`, `UnknownOutcome`.
+    pub async fn add_partitions(&self, topic: &str, total: u32) -> Result<TopicInfo, Error> {
+        self.alter(v1::AlterTopicRequest { name: topic.to_owned(), partitions: total, ..Default::default() }).await
     }
 
     pub(crate) async fn alter(&self, request: v1::AlterTopicRequest) -> Result<TopicInfo, Error> {

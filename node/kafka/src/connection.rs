@@ -351,6 +351,7 @@ async fn answer(cx: &mut Context, remembered: &mut Remembered, mut request: Requ
         Request::ApiVersions(_) => encode(header, ApiVersionsResponse),
         Request::Metadata(request) => encode(header, topics::metadata(cx, request).await?),
         Request::CreateTopics(request) => encode(header, topics::create(cx, request).await),
+        Request::CreatePartitions(request) => encode(header, topics::add_partitions(cx, request).await),
         Request::DeleteTopics(request) => encode(header, topics::delete(cx, request).await),
         Request::DescribeConfigs(request) => encode(header, configs::describe(cx, request).await),
         Request::AlterConfigs(request) => encode(header, configs::replace(cx, request).await),

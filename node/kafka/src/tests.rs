@@ -264,3 +264,28 @@ async fn budget_script() {
     let with_records = fetched.topics[0].partitions.iter().filter(|result| !result.records.is_empty());
     assert_eq!(Vec::from_iter(with_records.map(|result| result.index)), [7]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_begins_an_added_partition_at_offset_zero() {
+    let config = || KafkaConfig { listen: free_port().unwrap(), advertise: None, auto_create_partitions: 1 };
+    let cluster = LocalCluster::with(1, move |node| config().add_to(node)).await.unwrap();
+    let log = cluster.node(1).unwrap().log();
+    while log.members().iter().any(|member| member.kafka.is_empty()) {
+        sleep(PAUSE).await;
+    }
+    at_leader(&log, async |mut client| client.produce(7, 0, 1).await).await;
+    log.commit_cursor("T", 0, "g", 2, 0, "").await.unwrap();
+
+    let (mut client, _) = Client::connect(&log, 1).await;
+    for expected in [Code::NONE, Code::INVALID_PARTITIONS] {
+        let topics = vec![TopicToGrow { name: "T".into(), total: 2, assignments: None }];
+        assert_eq!(client.ask(CreatePartitions { topics, ..Default::default() }).await.topics[0].error, expected);
+    }
+
+    let fetched = async |mut client: Client| {
+        let response =
+            client.ask(OffsetFetch { group: "g".into(), topics: Some(topic(1)), ..Default::default() }).await;
+        (response.error, only(response.topics).offset)
+    };
+    assert_eq!(at_leader(&log, fetched).await, (Code::NONE, 0));
+}

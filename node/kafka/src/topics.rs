@@ -1,4 +1,4 @@
-//! Kafka's requests about topics: Metadata, CreateTopics, DeleteTopics and DescribeLogDirs.
+//! Kafka's requests about topics: Metadata, CreateTopics, CreatePartitions, DeleteTopics and DescribeLogDirs.
 use crate::{
     codec::{Code, Error, messages::*},
     context::{Context, ELECTION_POLL, ELECTION_WAIT, NoResponse, check_name, code_of, flatten},
@@ -213,6 +213,36 @@ fn check_count(given: i32, max: u32, code: Code) -> Result<Option<u32>, Error> {
         _ if given == -1 => Ok(None),
         _ => Err(code.because(format!("expected 1 to {max}, or -1 for the default; found {given}"))),
     }
+}
+
+pub(crate) async fn add_partitions(cx: &Context, request: CreatePartitions) -> CreatePartitionsResponse {
+    let mut topics = Vec::new();
+    let mut session = cx.session.clone();
+    for topic in request.topics {
+        let grown = match check_growth(cx, &topic).await {
+            Ok(total) if !request.only_validates => {
+                session.add_partitions(&topic.name, total).await.map_err(admin_error)
+            }
+            checked => checked.map(drop),
+        };
+        let (error, text) = grown.map_or_else(|error| (error.code, Some(error.text)), |()| (Code::NONE, None));
+        topics.push(GrowthResult { name: topic.name, error, text });
+        session.note_progress();
+    }
+    CreatePartitionsResponse { topics, ..Default::default() }
+}
+
+/// Checks that a topic may grow, and returns its number of partitions afterwards.
+async fn check_growth(cx: &Context, topic: &TopicToGrow) -> Result<u32, Error> {
+    check_changeable(cx, &topic.name)?;
+    if topic.assignments.as_ref().is_some_and(|assignments| !assignments.is_empty()) {
+        return Err(Code::INVALID_REPLICA_ASSIGNMENT.because("Corduroy places replicas itself: give only the total"));
+    }
+
+    let found = cx.session.find_topic(&topic.name).await.map_err(admin_error)?;
+    let total = u32::try_from(topic.total).unwrap_or(0);
+    found.check_growth(total, cx.log().limits().partitions).map_err(|error| Code::INVALID_PARTITIONS.because(error))?;
+    Ok(total)
 }
 
 pub(crate) async fn delete(cx: &Context, request: DeleteTopics) -> DeleteTopicsResponse {

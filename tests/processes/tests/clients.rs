@@ -279,7 +279,7 @@ async fn node_without_the_map_never_says_that_a_topic_does_not_exist() {
         log.list_cursors(v1::ListCursorsRequest { topic: topic(), ..Default::default() }).await.err(),
         admin.list_topics(v1::ListTopicsRequest {}).await.err(),
         admin.describe_topic(v1::DescribeTopicRequest { name: topic() }).await.err(),
-        admin.alter_topic(v1::AlterTopicRequest { name: topic(), replication: 1, retention: None }).await.err(),
+        admin.alter_topic(v1::AlterTopicRequest { name: topic(), replication: 1, ..Default::default() }).await.err(),
         admin.delete_topic(v1::DeleteTopicRequest { name: topic(), force: false }).await.err(),
     ];
     assert_eq!(refusals.map(|status| status.map(|status| status.code())), [Some(tonic::Code::Unavailable); 10]);

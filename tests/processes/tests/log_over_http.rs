@@ -54,6 +54,8 @@ eve | DELETE /t/partitions/0/cursors/ada | | /type | not-allowed
 eve | GET /t/partitions/0/cursors?limit=1 | | /next | "eve/a"
 eve | DELETE /t/partitions/0/cursors/eve | | | null
 eve | GET /t/partitions/0/cursors/eve | | /type | unknown-cursor
+ada | POST /t/partitions | {"partitions":8} | /type | not-allowed
+boss | POST /t/partitions | {"partitions":0} | /type | rule-violated
 ada | POST /t/retention | {"retainSeconds":60} | /type | not-allowed
 boss | POST /t/retention | {"retainSeconds":0} | /type | rule-violated
 boss | POST /_cluster/retention | {"retainSeconds":60} | /type | rule-violated

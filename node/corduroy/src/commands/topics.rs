@@ -23,6 +23,7 @@ Examples:
   corduroy topics create accounts --key-index
   corduroy topics list
   corduroy topics describe clicks --format json
+  corduroy topics alter clicks --partitions 8
   corduroy topics alter clicks --replication 5
   corduroy topics alter clicks --retain 7d,50GB
   corduroy topics delete clicks
@@ -45,7 +46,7 @@ enum Command {
     Create {
         /// Name: at most 249 letters, digits, '.', '_' and '-'.
         name: String,
-        /// Number of partitions. It cannot be changed later.
+        /// Number of partitions. `alter` adds more, unless the topic has a key index.
         #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
         partitions: u32,
         /// Replicas of each partition. Default: 3, or the number of nodes if there are fewer. A majority of them must run.
@@ -70,7 +71,10 @@ enum Command {
         /// Topic to show. `_cluster` holds the metadata of the cluster.
         name: String,
     },
-    /// Change the number of replicas or the retention of a topic.
+    /// Change the partitions, the replicas or the retention of a topic.
+    ///
+    /// If partitions are added, no record moves, but keys change their partition: the order of a key's records across the change
+    /// is not kept. Groups and cursors begin the new partitions at offset 0, and a retention by size grows in proportion.
     ///
     /// Replicas are created or removed in the background. `corduroy members` shows the progress.
     ///
@@ -81,6 +85,10 @@ enum Command {
     Alter {
         /// Topic to change.
         name: String,
+        /// Number of partitions afterwards. It cannot decrease. Not for services, or topics with a key index.
+        #[arg(long, group = "change", conflicts_with_all = ["replication", "retain"], value_name = "N")]
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        partitions: Option<u32>,
         /// Replicas of each partition.
         #[arg(long, group = "change", value_name = "R", value_parser = clap::value_parser!(u32).range(1..))]
         replication: Option<u32>,
@@ -88,7 +96,7 @@ enum Command {
         /// A time alone keeps the size that the topic has, and a size its time; all,7d removes the size.
         #[arg(long, group = "change", value_name = "LIMITS", value_parser = RetentionChange::parse)]
         retain: Option<RetentionChange>,
-        /// Do not ask before records or replicas are deleted.
+        /// Do not ask before records or replicas are deleted, or keys move.
         #[arg(long)]
         yes: bool,
     },
@@ -133,7 +141,19 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 }
             }
             Command::Describe { name } => describe(&mut out, &admin, name, format).await?,
-            Command::Alter { name, replication, retain, yes } => {
+            Command::Alter { name, partitions: Some(total), yes, .. } => {
+                let (_, topic) = look_up(&admin, name).await?;
+                if !yes && let Some(consequence) = consequences::of_growth(&topic, *total) {
+                    confirm_change(&admin, &topic, &consequence).await?;
+                }
+
+                let grown = admin.add_partitions(name, *total).await.map_err(refusal)?;
+                match format {
+                    Format::Json => out.json(&topic_json(&grown))?,
+                    Format::Text => out.line(&format!("changed {}", summary(&grown)))?,
+                }
+            }
+            Command::Alter { name, partitions: None, replication, retain, yes } => {
                 let (cluster, topic) = look_up(&admin, name).await?;
                 let retain = retain.map(|change| change.apply_to(topic.retention));
                 let lost = consequences::of_change(&cluster, &topic, *replication, retain.unwrap_or(topic.retention));

@@ -112,6 +112,7 @@ apis! {
     33 AlterConfigs [0..=1] AlterConfigsResponse,
     35 DescribeLogDirs [0..=1] DescribeLogDirsResponse,
     36 SaslAuthenticate [0..=1] SaslAuthenticateResponse,
+    37 CreatePartitions [0..=1] CreatePartitionsResponse,
     42 DeleteGroups [0..=1] DeleteGroupsResponse,
     44 IncrementalAlterConfigs [0..=0] AlterConfigsResponse,
     47 OffsetDelete [0..=0] OffsetDeleteResponse,
@@ -216,6 +217,11 @@ messages! {
     Config { name: String, value: Option<String> }
     CreateTopicsResponse { throttle_ms [2..]: i32, topics: Vec<CreationResult> }
     CreationResult { name: String, error: Code, text [1..]: Option<String> }
+    CreatePartitions { topics: Vec<TopicToGrow>, timeout_ms: i32, only_validates: bool }
+    TopicToGrow { name: String, total: i32, assignments: Option<Vec<NewReplicas>> }
+    NewReplicas { brokers: Vec<i32> }
+    CreatePartitionsResponse { throttle_ms: i32, topics: Vec<GrowthResult> }
+    GrowthResult { name: String, error: Code, text: Option<String> }
     DeleteTopics { names: Vec<String>, timeout_ms: i32 }
     DeleteTopicsResponse { throttle_ms [1..]: i32, topics: Vec<DeletionResult> }
     DeletionResult { name: String, error: Code }

@@ -330,6 +330,17 @@ impl Session {
         })
     }
 
+    /// Adds partitions until a topic has `total`, and waits for their leaders. Checks no rights.
+    pub fn add_partitions<'a>(&'a self, name: &'a str, total: u32) -> BoxFuture<'a, Result<(), LogError>> {
+        let grow = async move {
+            self.entrance().check_recent()?;
+            let grown = self.log().add_partitions(name, total).await?;
+            entrance::await_leaders(self.log(), &grown).await;
+            Ok::<(), LogError>(())
+        };
+        Box::pin(self.record_change(format!("alter topic {name}: {total} partitions"), true, grow))
+    }
+
     /// Waits until this node knows all earlier changes of topics.
     pub fn refresh_topics(&self) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async { self.log().offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await.map(drop) })

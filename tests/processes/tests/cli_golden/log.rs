@@ -314,6 +314,7 @@ fn destructive_changes_ask(up: &Up) {
         ("topics alter orders --retain 1min", "older than 1min"),
         ("topics alter orders --retain 9d,2MB", "Those beyond the newest 1.0 MB"),
         ("topics alter orders --replication 1", "loses 2 of its 3 replicas"),
+        ("topics alter orders --partitions 3", "Keys move to other partitions"),
         ("cursors delete orders/0 mailer", "loses its offset 0"),
         ("members remove 3 --force", "only node 3 has"),
     ] {
@@ -324,6 +325,8 @@ fn destructive_changes_ask(up: &Up) {
     assert_eq!(up.ok(&["topics", "list"]), before);
     assert!(up.ok(&words("topics alter orders --retain all,1y")).starts_with("orders keeps at least 1y\n"));
     up.ok(&words("topics create twice"));
+    assert!(up.ok(&words("topics alter twice --partitions 3 --yes")).starts_with("changed twice: 3 partitions"));
+    assert!(up.refused(1, &words("topics alter twice --partitions 2")).contains("can only be added"));
     let replace = || ["topics delete twice --yes", "topics create twice"].map(|line| up.ok(&words(line)));
     assert_eq!(up.agree_after(&words("topics delete twice"), || drop(replace())), Some(1));
     assert_eq!(up.agree_after(&words("topics delete twice"), || ()), Some(0));

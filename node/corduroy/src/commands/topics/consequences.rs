@@ -9,6 +9,18 @@ pub(super) fn of_deletion(cluster: &ClusterStatus, topic: &TopicInfo) -> String 
     format!("{} has {records}. This deletes it with its cursors{state}", topic.name)
 }
 
+/// `None`: no key moves, because the topic has enough partitions or the nodes refuse to add any.
+pub(super) fn of_growth(topic: &TopicInfo, total: u32) -> Option<String> {
+    let TopicInfo { name, partitions, .. } = topic;
+    let is_fixed = topic.key_index || is_of_service(topic) || name.starts_with('_');
+    (total > *partitions && !is_fixed).then(|| {
+        format!(
+            "{name} grows from {partitions} to {total} partitions, and cannot shrink again. Keys move to other partitions, so \
+             readers may get a key's new records before its old ones"
+        )
+    })
+}
+
 /// Empty: nothing is destroyed.
 pub(super) fn of_change(
     cluster: &ClusterStatus,

@@ -113,12 +113,13 @@ impl AdminApi {
 
     /// Changes the settings that a request names.
     async fn alter(&self, caller: &Caller, request: v1::AlterTopicRequest) -> Result<Topic, Status> {
-        let v1::AlterTopicRequest { name, replication, retention } = request;
+        let v1::AlterTopicRequest { name, replication, retention, partitions } = request;
         let entrance = caller.entrance();
 
         let replicas = (replication > 0).then(|| format!("{replication} replicas"));
         let kept = retention.map(|kept| format!("retention of {} s, {} bytes (0: no limit)", kept.seconds, kept.bytes));
-        let changes: Vec<String> = replicas.into_iter().chain(kept).collect();
+        let grown = (partitions > 0).then(|| format!("{partitions} partitions"));
+        let changes: Vec<String> = grown.into_iter().chain(replicas).chain(kept).collect();
         caller.record_urgent(format!("alter topic {name}: {}", changes.join("; "))).await?;
 
         let log = self.log()?;
@@ -128,10 +129,19 @@ impl AdminApi {
         if retention.is_some() {
             entrance::check_retention(&name).map_err(|error| self.status(&error))?;
         }
+        if partitions > 0 {
+            entrance::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;
+        }
         self.refresh_topic(&name).await?;
         entrance.check_recent().map_err(|error| self.status(&error))?;
 
-        let mut altered = Err(LogError::Invalid("nothing to change: set the replication or the retention".into()));
+        let mut altered =
+            Err(LogError::Invalid("nothing to change: set the partitions, the replication or the retention".into()));
+        if partitions > 0 {
+            let grown = log.add_partitions(&name, partitions).await.map_err(|error| self.status(&error))?;
+            entrance::await_leaders(log, &grown).await;
+            altered = Ok(grown);
+        }
         if replication > 0 {
             altered = Ok(log.set_replication(&name, replication).await.map_err(|error| self.status(&error))?);
         }

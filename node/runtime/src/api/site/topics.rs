@@ -1,4 +1,4 @@
-//! `/_corduroy/topics`: lists, creates and deletes topics, changes their retention, shows the offsets of their partitions, and
+//! `/_corduroy/topics`: lists, creates and deletes topics, adds partitions, changes their retention, shows the offsets of their partitions, and
 //! resets a cursor (a consumer's offset, stored in the log) in all partitions of a topic.
 use super::cluster::cluster_status;
 use crate::{
@@ -53,6 +53,14 @@ pub(super) fn routes() -> Routes {
         .id("listPartitions")
         .json::<Vec<PartitionOffsets>>(StatusCode::OK, "for those who may read or write the topic")
         .refuses(&["unknown-topic", "rule-violated"]);
+    let grow = post(add_partitions)
+        .needs(Right::Admin)
+        .summary("Add partitions to a topic; keys change their partition")
+        .id("addPartitions")
+        .body::<GrowthRequest>()
+        .example(r#"{"partitions":8}"#)
+        .response(StatusCode::NO_CONTENT, "the topic has this many partitions")
+        .refuses(&["unknown-topic", "rule-violated"]);
     let reset = post(reset)
         .needs(Right::Operate)
         .summary("Reset a cursor to a time; needs `operate` and the right to change it")
@@ -66,7 +74,7 @@ pub(super) fn routes() -> Routes {
         .route("/_corduroy/topics", [list, create])
         .route("/_corduroy/topics/{topic}", remove)
         .route("/_corduroy/topics/{topic}/retention", retention)
-        .route("/_corduroy/topics/{topic}/partitions", partitions)
+        .route("/_corduroy/topics/{topic}/partitions", [partitions, grow])
         .route("/_corduroy/topics/{topic}/cursors/reset", reset)
         .strict()
         .without_sessions()
@@ -253,6 +261,29 @@ async fn partitions(call: Call, Path(topic): Path<String>) -> Result<Json<Vec<Pa
     let offsets = entrance::offsets_of_each(asked.collect()).await?;
 
     Ok(Json(Vec::from_iter((0..).zip(offsets).map(|(partition, offsets)| PartitionOffsets::new(partition, offsets)))))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct GrowthRequest {
+    /// The number of partitions afterwards. It cannot decrease.
+    partitions: u32,
+}
+
+async fn add_partitions(
+    call: Call,
+    Path(name): Path<String>,
+    Json(request): Json<GrowthRequest>,
+) -> Result<StatusCode, Problem> {
+    call.audit_object(&format!("{} partitions", request.partitions));
+    let log = call.log()?;
+    entrance::check_writable(&call.services().registry, &name)?;
+    entrance::find_topic(log, &name).await?;
+    call.entrance().check_recent()?;
+
+    let grown = log.add_partitions(&name, request.partitions).await?;
+    entrance::await_leaders(log, &grown).await;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 #[derive(Deserialize, JsonSchema)]
