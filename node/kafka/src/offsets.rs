@@ -219,8 +219,11 @@ async fn cursor(cx: &Context, group: &str, topic: &str, index: u32) -> Result<Op
     cx.check_read(topic)?;
 
     let read = async {
-        if let Err(LogError::UnknownTopic(_)) = cx.log().leadership(topic, index) {
-            cx.session.find_topic(topic).await?;
+        // Another node may have just created the topic, or added the partition.
+        match cx.log().leadership(topic, index) {
+            Err(LogError::UnknownTopic(_)) => drop(cx.session.find_topic(topic).await?),
+            Err(LogError::PartitionOutOfRange { .. }) => cx.session.refresh_topics().await?,
+            _ => {}
         }
         cx.log().cursor(topic, index, group, Consistency::Linearizable).await
     };
