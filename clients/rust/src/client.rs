@@ -12,9 +12,11 @@ use corduroy_proto::{
     v1::{self, log_client::LogClient},
 };
 use corduroy_tls::Credentials;
+use futures::future::join_all;
 use std::{
     collections::HashMap,
     future::Future,
+    ops::Range,
     sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
 };
@@ -29,8 +31,10 @@ pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const SILENCE_LIMIT: Duration = Duration::from_millis(250);
 /// Longer timeouts are cut to these 30 years, so that a deadline is always a valid instant.
 pub(crate) const MAX_TIMEOUT: Duration = Duration::from_hours(30 * 365 * 24);
-/// How often a client asks for the nodes of its cluster.
+/// How often a client asks for the nodes of its cluster, and for the partitions of its topics.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
+/// How often [`Client::added_partitions`] looks at the number of partitions that the client knows.
+const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Configures a [`Client`]. Created by [`Client::builder`].
 #[derive(Clone, Debug)]
@@ -200,6 +204,10 @@ async fn refresh(client: Weak<Inner>) {
 
         for address in addresses {
             if client.discover_at(&address, ATTEMPT_TIMEOUT).await.is_ok() {
+                // After a failure the old count stays, until the next round.
+                let topics = client.routes().counted_topics();
+                join_all(topics.iter().map(|topic| client.ask_topology(&address, topic, ATTEMPT_TIMEOUT))).await;
+
                 last = Some(address);
                 break;
             }
@@ -285,7 +293,8 @@ impl Client {
         }
     }
 
-    /// Returns the number of partitions of a topic. It never changes, so the client asks only once.
+    /// Returns the number of partitions of a topic. Only the first call asks a node. The client then updates the number
+    /// every 3 s, because partitions can be added.
     ///
     /// # Errors
     /// As [`Client::topology`].
@@ -299,6 +308,24 @@ impl Client {
         match self.routes().partitions(topic) {
             Some(count) => Ok(count),
             None => Ok(u32::try_from(self.topology(topic).await?.partitions.len()).unwrap_or(u32::MAX)),
+        }
+    }
+
+    /// Waits until a topic has more than `known` partitions, and returns the numbers of the others. A reader begins these at
+    /// offset 0, or it misses their first records. Errors only prolong the wait.
+    ///
+    /// ```
+    #[doc = include_str!("../doc/topic.rs")]
+    /// admin.add_partitions("orders", 3).await?;
+    /// assert_eq!(client.added_partitions("orders", 2).await, 2..3);
+    /// # Ok(()) }) }
+    /// ```
+    pub async fn added_partitions(&self, topic: &str, known: u32) -> Range<u32> {
+        loop {
+            match self.partitions(topic).await {
+                Ok(count) if count > known => return known..count,
+                _ => sleep(COUNT_INTERVAL).await,
+            }
         }
     }
 

@@ -107,7 +107,7 @@ pub struct ConsumerBuilder {
 }
 
 impl ConsumerBuilder {
-    /// Reads only this partition. Default: all partitions.
+    /// Reads only this partition. Default: all partitions. Those that are added later are read from offset 0.
     ///
     /// ```
     #[doc = include_str!("../doc/topic.rs")]
@@ -235,6 +235,7 @@ impl ConsumerBuilder {
             Some(partition) => vec![partition],
             None => (0..self.client.partitions(&self.topic).await?).collect(),
         };
+        let count = partitions.len() as u32;
         let starts = join_all(partitions.iter().map(|partition| self.start_position(*partition))).await;
         let may_wait = self.cursor.is_none() && starts.iter().any(Result::is_ok);
         let share = match self.credit {
@@ -249,7 +250,7 @@ impl ConsumerBuilder {
         for (partition, start) in partitions.into_iter().zip(starts) {
             let start = match start {
                 Err(error) if may_wait && error.is_retryable() => {
-                    tasks.spawn(self.clone().forward_when_back(partition, share, records.clone()));
+                    tasks.spawn(self.clone().forward_when_available(partition, share, None, records.clone()));
                     continue;
                 }
                 start => start?,
@@ -261,36 +262,73 @@ impl ConsumerBuilder {
         }
 
         let mut failure = None;
-        let committer = self.cursor.map(|name| Arc::new(CursorCommitter::new(self.client, self.topic, name, acquired)));
+        let new_committer =
+            |name| Arc::new(CursorCommitter::new(self.client.clone(), self.topic.clone(), name, acquired));
+        let committer = self.cursor.clone().map(new_committer);
         if let (Some(committer), Some(interval)) = (&committer, self.commit_every) {
             let (fenced, failed) = oneshot::channel();
             tasks.spawn(committer.clone().commit_periodically(interval, fenced));
             failure = Some(failed);
         }
 
+        if self.partition.is_none() {
+            tasks.spawn(self.forward_added(count, share, committer.clone(), records));
+        }
         Ok(Consumer { incoming, positions, in_progress: None, committer, failure, ended: false, tasks })
     }
 
-    /// Reads a partition that is down now. As with a subscription, the consumer gets an error for each attempt.
-    async fn forward_when_back(
+    /// Reads each partition that is added after the first `known`, from offset 0: all of its records are new. Never ends.
+    async fn forward_added(
+        mut self,
+        mut known: u32,
+        credit: u64,
+        committer: Option<Arc<CursorCommitter>>,
+        records: mpsc::Sender<(u32, Result<Records, Error>)>,
+    ) {
+        self.start = StartAt::Offset(0);
+        let mut tasks = JoinSet::new();
+        loop {
+            let count = self.client.added_partitions(&self.topic, known).await.end;
+            for partition in known..count {
+                tasks.spawn(self.clone().forward_when_available(partition, credit, committer.clone(), records.clone()));
+            }
+            known = count;
+        }
+    }
+
+    /// Reads a partition that is down now, or was just added. As with a subscription, the consumer gets an error for each attempt.
+    async fn forward_when_available(
         self,
         partition: u32,
         credit: u64,
+        committer: Option<Arc<CursorCommitter>>,
         records: mpsc::Sender<(u32, Result<Records, Error>)>,
     ) {
         let position = loop {
-            let error = match self.start_position(partition).await {
-                Ok(start) => break start.position,
+            let error = match self.late_position(partition, committer.as_deref()).await {
+                Ok(position) => break position,
                 Err(error) => error,
             };
             let is_last = is_final(&error);
             if records.send((partition, Err(error))).await.is_err() || is_last {
                 return;
             }
+            sleep(RETRY_PAUSE).await;
         };
 
         let subscription = self.client.subscribe_at(&self.topic, partition, position).credit(credit);
         forward_records(partition, (self.topic, partition), subscription, records).await;
+    }
+
+    /// Returns where to start in a partition, for a consumer that is already open.
+    async fn late_position(&self, partition: u32, committer: Option<&CursorCommitter>) -> Result<Position, Error> {
+        let Some(committer) = committer else { return Ok(self.start_position(partition).await?.position) };
+
+        // A consumer that was replaced must not fence its successor.
+        committer.check_ownership().await?;
+        let start = self.start_position(partition).await?;
+        committer.add(partition, start);
+        Ok(start.position)
     }
 
     /// Returns where to start in a partition. Takes over the cursor, if the consumer has one.

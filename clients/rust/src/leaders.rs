@@ -42,6 +42,8 @@ struct LeaderSearch {
     errors: HashMap<String, Error>,
     /// Nodes that have answered or timed out at least once.
     asked: BTreeSet<String>,
+    /// The highest number of partitions in these answers. A node may not know yet that partitions were added.
+    partitions: Option<u32>,
 }
 
 /// What the next round of a search asks for.
@@ -81,14 +83,16 @@ impl WaitingCaller {
             started = true;
             let errors = HashMap::new();
             let asked = BTreeSet::new();
-            LeaderSearch { waiting: BTreeMap::new(), since: Instant::now(), errors, asked }
+            LeaderSearch { waiting: BTreeMap::new(), since: Instant::now(), errors, asked, partitions: None }
         });
 
         search.since = Instant::now();
-        if search.waiting.is_empty() {
-            // These answers belong to callers that are gone, and may be old.
+        let is_past_last = search.partitions.is_some_and(|count| partition >= count);
+        if search.waiting.is_empty() || (is_past_last && !search.waiting.contains_key(&partition)) {
+            // These answers belong to other callers, and may be old.
             search.errors.clear();
             search.asked.clear();
+            search.partitions = None;
         }
         *search.waiting.entry(partition).or_default() += 1;
         drop(searches);
@@ -100,7 +104,7 @@ impl WaitingCaller {
     }
 
     /// Returns the error that ends the search: a node refuses this client, or every node was asked, and all that
-    /// answered say that the topic does not exist.
+    /// answered say that the topic or the partition does not exist.
     fn final_error(&self) -> Option<Error> {
         let endpoints = self.client.routes().endpoints();
         let searches = self.client.searches().lock();
@@ -110,6 +114,13 @@ impl WaitingCaller {
         }
 
         let asked = endpoints.iter().all(|endpoint| search.asked.contains(endpoint));
+        if let Some(count) = search.partitions.filter(|count| asked && self.partition >= *count) {
+            let WaitingCaller { topic, partition, .. } = self;
+            let last = count.saturating_sub(1);
+            let why = format!("topic {topic:?} has no partition {partition}: the last one is {last}");
+            return Some(Error::PartitionOutOfRange(why));
+        }
+
         let mut unknown = None;
         for endpoint in &endpoints {
             match search.errors.get(endpoint) {
@@ -160,7 +171,6 @@ impl Client {
             if let Some(leader) = self.routes().leader(topic, partition, lost) {
                 return Ok(leader);
             }
-            self.check_partition(topic, partition)?;
             if let Some(error) = waiting.final_error() {
                 return Err(error);
             }
@@ -191,16 +201,6 @@ impl Client {
                 return leader;
             }
             changed.await;
-        }
-    }
-
-    fn check_partition(&self, topic: &str, partition: u32) -> Result<(), Error> {
-        match self.routes().partitions(topic) {
-            Some(count) if partition >= count => Err(Error::PartitionOutOfRange(format!(
-                "topic {topic:?} has no partition {partition}: the last one is {}",
-                count.saturating_sub(1)
-            ))),
-            _ => Ok(()),
         }
     }
 
@@ -278,7 +278,7 @@ impl Client {
 
 /// Asks the nodes for the leaders of a topic, as long as any caller waits.
 async fn search_for(client: Client, topic: String) {
-    let mut asking: JoinSet<(String, Result<(), Error>)> = JoinSet::new();
+    let mut asking: JoinSet<(String, Result<Topology, Error>)> = JoinSet::new();
     let mut under_way: BTreeSet<String> = BTreeSet::new();
 
     loop {
@@ -289,7 +289,7 @@ async fn search_for(client: Client, topic: String) {
                 let topic = topic.clone();
                 asking.spawn(async move {
                     let answer = client.ask_topology(&address, &topic, ANSWER_TIMEOUT).await;
-                    (address, answer.map(drop))
+                    (address, answer)
                 });
             }
         }
@@ -332,12 +332,16 @@ fn candidates(client: &Client, topic: &str, waiting: &BTreeSet<u32>, asked_for: 
 }
 
 /// Stores the answer of a node, and wakes the waiting callers.
-fn record_answer(client: &Client, topic: &str, address: String, answer: Result<(), Error>) {
+fn record_answer(client: &Client, topic: &str, address: String, answer: Result<Topology, Error>) {
     let mut searches = client.searches().lock();
     if let Some(search) = searches.get_mut(topic) {
         search.asked.insert(address.clone());
         match answer {
-            Ok(()) => search.errors.remove(&address),
+            Ok(topology) => {
+                let count = u32::try_from(topology.partitions.len()).ok().filter(|count| *count > 0);
+                search.partitions = search.partitions.max(count);
+                search.errors.remove(&address)
+            }
             Err(error) => search.errors.insert(address, error),
         };
     }

@@ -164,7 +164,12 @@ impl Routes {
         all[rotation % all.len()].clone()
     }
 
-    /// Returns the number of partitions of a topic, if known. It never changes.
+    /// Returns the topics whose number of partitions is known.
+    pub(crate) fn counted_topics(&self) -> Vec<String> {
+        self.lock().partitions.keys().cloned().collect()
+    }
+
+    /// Returns the number of partitions of a topic, as last reported.
     pub(crate) fn partitions(&self, topic: &str) -> Option<u32> {
         self.lock().partitions.get(topic).copied()
     }

@@ -35,12 +35,16 @@ struct Progress {
     committed: u64,
 }
 
+impl From<PartitionStart> for Progress {
+    fn from(PartitionStart { position, fence }: PartitionStart) -> Self {
+        Progress { fence, processed: position, committed: position.offset }
+    }
+}
+
 impl CursorCommitter {
     /// `acquired`: position and fence of the cursor, by partition.
     pub(super) fn new(client: Client, topic: String, name: String, acquired: BTreeMap<u32, PartitionStart>) -> Self {
-        let partitions = acquired.into_iter().map(|(partition, PartitionStart { position, fence })| {
-            (partition, Progress { fence, processed: position, committed: position.offset })
-        });
+        let partitions = acquired.into_iter().map(|(partition, start)| (partition, Progress::from(start)));
         let partitions = Mutex::new(partitions.collect());
         let commit_lock = tokio::sync::Mutex::default();
         CursorCommitter { client, topic, name, partitions, commit_lock }
@@ -48,6 +52,21 @@ impl CursorCommitter {
 
     fn partitions(&self) -> MutexGuard<'_, BTreeMap<u32, Progress>> {
         self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Also commits to the cursor in a partition that was added to the topic.
+    pub(super) fn add(&self, partition: u32, start: PartitionStart) {
+        self.partitions().insert(partition, start.into());
+    }
+
+    /// Fails with [`Error::CursorFenced`] if another consumer has taken over. It repeats the last commit of one partition.
+    pub(super) async fn check_ownership(&self) -> Result<(), Error> {
+        let _guard = self.commit_lock.lock().await;
+        let first = self.partitions().first_key_value().map(|(partition, progress)| (*partition, *progress));
+        let Some((partition, progress)) = first else { return Ok(()) };
+
+        let processed = Position { offset: progress.committed, ..progress.processed };
+        self.commit_one(partition, Progress { processed, ..progress }).await
     }
 
     /// Marks the records of a partition before a position as processed.

@@ -7,7 +7,7 @@
 //! **Invariant**: a revoked partition is released only when the caller has finished its records, and their commit has ended.
 use super::{GroupBuilder, TopicPartition};
 use crate::{
-    Error, Records,
+    Error, Records, StartAt,
     client::ATTEMPT_TIMEOUT,
     consumer::{RETRY_PAUSE, forward_records, is_final},
     cursors::{Fence, Position},
@@ -35,6 +35,8 @@ pub(super) type Delivery = (u64, Result<Records, Error>);
 #[derive(Debug)]
 pub(super) struct Membership {
     options: GroupBuilder,
+    /// The number of partitions of each topic when this member joined. Empty with [`StartAt::Start`], which needs none.
+    first_counts: BTreeMap<String, u32>,
     id: String,
     state: watch::Sender<State>,
     deliveries: mpsc::Sender<Delivery>,
@@ -124,10 +126,18 @@ impl Membership {
         options: GroupBuilder,
         deliveries: mpsc::Sender<Delivery>,
     ) -> Result<(Arc<Self>, JoinHandle<()>), Error> {
+        let mut first_counts = BTreeMap::new();
+        if options.start != StartAt::Start {
+            for topic in &options.topics {
+                first_counts.insert(topic.clone(), options.client.partitions(topic).await?);
+            }
+        }
+
         let id = format!("{:016x}", rand::random::<u64>());
         let state = watch::Sender::default();
         let membership = Arc::new(Membership {
             options,
+            first_counts,
             id,
             state,
             deliveries,
@@ -236,6 +246,10 @@ impl Membership {
     /// Fences the earlier owners of a partition. Returns where to read from.
     async fn claim(&self, Assignment { topic, partition, fence }: &Assignment) -> Result<Position, Error> {
         let GroupBuilder { client, group, start, .. } = &self.options;
+        // All records of a partition that was added later are new.
+        let is_added = self.first_counts.get(topic).is_some_and(|count| partition >= count);
+        let start = if is_added { StartAt::Start } else { *start };
+
         let position = start.unless_cursor(client, (topic, *partition), group).await?.position;
         client.commit_position((topic, *partition), group, position, Fence::Claimed(*fence), "").await?;
         Ok(position)

@@ -10,7 +10,11 @@ use crate::{
 };
 use corduroy_client::{Client, Consistency, Error, Offsets, ReadOptions, Record, Timestamp};
 use corduroy_runtime::{program, service::Decoder};
-use futures::future::{join_all, try_join_all};
+use futures::{
+    StreamExt as _,
+    future::{join_all, try_join_all},
+    stream::FuturesUnordered,
+};
 use std::{
     cell::Cell,
     str::FromStr,
@@ -370,6 +374,27 @@ impl Reader {
             biased;
             printed = self.print(incoming, sink) => printed,
             failed = try_join_all(subscriptions) => failed.map(drop),
+            failed = self.subscribe_to_added(partitions.len() as u32, &working, &batches), if !self.is_single => failed,
+        }
+    }
+
+    /// Passes on all records of the partitions that are added after the first `known`, until that fails.
+    async fn subscribe_to_added(
+        &self,
+        mut known: u32,
+        working: &Cell<usize>,
+        batches: &mpsc::Sender<Batch>,
+    ) -> Result<(), Failure> {
+        let mut subscriptions = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                added = self.client.added_partitions(&self.topic, known) => {
+                    known = added.end;
+                    working.set(working.get() + added.len());
+                    subscriptions.extend(added.map(|partition| self.forward(partition, 0, working, batches)));
+                }
+                Some(failed) = subscriptions.next() => return failed,
+            }
         }
     }
 
@@ -403,7 +428,18 @@ impl Reader {
     ) -> Result<(), Failure> {
         let bounds = self.await_bounds(partition, working).await?;
         let first = self.begin(partition, bounds).await?;
-        let mut subscription = self.client.subscribe(&self.topic, partition, first.min(bounds.end));
+        self.forward(partition, first.min(bounds.end), working, batches).await
+    }
+
+    /// Passes on the records of a partition from an offset on, until that fails.
+    async fn forward(
+        &self,
+        partition: u32,
+        from: u64,
+        working: &Cell<usize>,
+        batches: &mpsc::Sender<Batch>,
+    ) -> Result<(), Failure> {
+        let mut subscription = self.client.subscribe(&self.topic, partition, from);
         if let Some(address) = &self.options.node {
             subscription = subscription.at_node(address);
         }

@@ -128,18 +128,20 @@ impl Slot {
     }
 }
 
-/// Adapts the partitions to the members, after one has joined, left or changed its topics.
+/// Adapts the partitions to the members, after one has joined, left or changed its topics, or a topic has grown.
 pub(super) fn rebalance(draft: &mut Draft<'_>) {
     let fence = draft.raise_fence(0);
     let group = draft.group.to_mut();
 
     let index = BTreeMap::from_iter(group.members.iter().enumerate().map(|(at, member)| (&*member.id, at)));
     let mut readers = BTreeMap::<u32, Vec<usize>>::new();
-    let mut counts = BTreeMap::new();
+    let mut counts = BTreeMap::<u32, u32>::new();
     for (at, member) in group.members.iter().enumerate() {
         for topic in &member.subscriptions {
             readers.entry(topic.topic_id).or_default().push(at);
-            counts.insert(topic.topic_id, topic.partitions);
+            // After partitions were added, the members report the new count one by one.
+            let count = counts.entry(topic.topic_id).or_default();
+            *count = topic.partitions.max(*count);
         }
     }
 
