@@ -102,6 +102,11 @@ impl Functions {
                 return Ok(Report { recreated, ..Report::default() });
             }
 
+            let added = event_reader::added(log, &subscription.cursors);
+            if !added.is_empty() {
+                return Ok(Report { added, ..Report::default() });
+            }
+
             let room = match subscription.status() {
                 Status::Active => MAX_PENDING.saturating_sub(state::pending_calls(services, id).await?.len()),
                 Status::Paused => 0,
@@ -120,7 +125,7 @@ impl Functions {
                 let at = log.env().clock.now().0;
                 let attempts =
                     reader.take_missed().iter().map(|missed| record_missed(services, id, missed, at)).collect();
-                let report = Report { ranges: reader.take_unreported(), groups, attempts, recreated };
+                let report = Report { ranges: reader.take_unreported(), groups, attempts, ..Report::default() };
                 lock(&self.readers).extend(kept.map(|reader| (id.to_owned(), reader)));
                 return Ok(report);
             }

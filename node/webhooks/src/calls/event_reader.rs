@@ -28,6 +28,18 @@ pub(crate) fn recreated(log: &Log, cursors: &[Cursor]) -> Vec<Cursor> {
     topics.flat_map(first_cursors).collect()
 }
 
+/// Cursors at offset 0 for the partitions that were added to the topics.
+pub(crate) fn added(log: &Log, cursors: &[Cursor]) -> Vec<Cursor> {
+    let mut added = Vec::new();
+    for first in cursors.iter().filter(|cursor| cursor.partition == 0) {
+        let known = cursors.iter().filter(|cursor| cursor.topic == first.topic).count() as u32;
+        let topic = log.topic(&first.topic).filter(|topic| topic.id == first.topic_id);
+        let count = topic.map_or(0, |topic| topic.partitions.len() as u32);
+        added.extend((known..count).map(|partition| Cursor { partition, offset: 0, ..first.clone() }));
+    }
+    added
+}
+
 /// A cursor at offset 0 for each partition of a topic.
 fn first_cursors(Topic { name, id, partitions, .. }: Topic) -> impl Iterator<Item = Cursor> {
     let cursor = move |partition| Cursor { topic: name.clone(), partition, topic_id: id, ..Cursor::default() };

@@ -373,6 +373,28 @@ fn recreated_topic_is_delivered_from_its_beginning() {
     });
 }
 
+#[test]
+fn added_partition_is_delivered_from_its_beginning() {
+    ServiceSim::seed(1).run(async |sim| {
+        let receiver = Receiver::new(sim, true);
+        let cluster = cluster(sim, &receiver, false).await;
+        let topic_id = cluster.logs().create_topic(NewTopic::new("news", 1)).await.expect("a new topic").id;
+        let cursors = vec![Cursor { topic: "news".into(), topic_id, ..Cursor::default() }];
+        let subscription = pb::Subscription { cursors, ..wanted(&["news"]) };
+        command_for(&cluster, "news", Command::Create(subscription)).await.expect("created");
+        sim.sleep(SECOND).await;
+
+        let grown = cluster.logs().on(1, async |log| log.add_partitions("news", 2).await);
+        grown.await.expect("the node runs").expect("a plain topic can grow");
+        sim.sleep(SECOND).await;
+        cluster.logs().append("news", 1, vec![NewRecord::new("1")]).await.expect("a majority runs");
+        sim.sleep(15 * SECOND).await;
+
+        let called: Vec<String> = receiver.calls().into_iter().map(|(id, _)| id).collect();
+        assert_eq!(called, [format!("news-1-0@{topic_id}")]);
+    });
+}
+
 /// F46. The restored subscription is ahead of its topic, as if the old cluster had sent events that the backup lacks.
 #[test]
 fn webhook_goes_back_to_the_end_of_a_restored_topic() {

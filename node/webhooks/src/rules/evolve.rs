@@ -31,7 +31,7 @@ pub(crate) fn subscription(state: Option<pb::Subscription>, event: &Event) -> Op
                 }
             }
             known.cursors.retain(|old| reported.recreated.iter().all(|new| new.topic != old.topic));
-            known.cursors.extend(reported.recreated.iter().cloned());
+            known.cursors.extend(reported.recreated.iter().chain(&reported.added).cloned());
 
             known.delivered = known.delivered.saturating_add(reported.delivered);
             known.attempts.extend(reported.attempts.iter().cloned());

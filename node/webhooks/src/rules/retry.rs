@@ -31,8 +31,8 @@ pub(crate) fn report(
 ) -> Result<(), Refusal> {
     check_cursors(&find(head, key)?, report)?;
 
-    let pb::Report { ranges, groups, attempts, recreated } = report.clone();
-    emit(cx, key, Event::Reported(pb::Reported { ranges, attempts, recreated, ..pb::Reported::default() }));
+    let pb::Report { ranges, groups, attempts, recreated, added } = report.clone();
+    emit(cx, key, Event::Reported(pb::Reported { ranges, attempts, recreated, added, ..pb::Reported::default() }));
     for pb::GroupReport { group, calls } in groups {
         change_group(head, &format!("{}{group}", group_prefix(key)), Event::CallsQueued(pb::CallsQueued { calls }), cx);
     }
@@ -59,6 +59,14 @@ fn check_cursors(subscription: &pb::Subscription, report: &pb::Report) -> Result
     if let Some(new) = report.recreated.iter().find(is_outdated) {
         let why = format!("the cursors of {} already belong to topic {} or a later one", new.topic, new.topic_id);
         return Err(Refusal::new("cursor-moved", why));
+    }
+
+    for new in &report.added {
+        let of_topic = || subscription.cursors.iter().filter(|old| old.topic == new.topic);
+        if !of_topic().any(|old| origin(old) == origin(new)) || of_topic().any(|old| old.partition == new.partition) {
+            let why = format!("the cursors of {} have changed since partition {} was added", new.topic, new.partition);
+            return Err(Refusal::new("cursor-moved", why));
+        }
     }
     Ok(())
 }
