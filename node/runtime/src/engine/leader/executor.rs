@@ -307,10 +307,10 @@ impl Executor {
     }
 
     /// Records [`SourceProgress::first_topic`], unless that was done before.
-    pub(crate) fn record_first_topic(&mut self, name: &str, id: u32) {
-        if self.state.sources.first_topic(name).is_none() {
-            self.state.sources.set_first_topic(name, id);
-            self.draft.sources.set_first_topic(name, id);
+    pub(crate) fn record_first_topic(&mut self, first: pb::FirstTopic) {
+        if self.state.sources.first_topic(&first.name).is_none() {
+            self.state.sources.set_first_topic(first.clone());
+            self.draft.sources.set_first_topic(first);
         }
     }
 

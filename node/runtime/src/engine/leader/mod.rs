@@ -496,7 +496,10 @@ impl Leader<'_> {
             let first_topic = self.replica.with_state(|state| state.sources.first_topic(name));
             let Some(topic) = self.log.topic(name) else { return first_topic.is_some() };
             let cursors = self.partition.source_offsets().into_iter().filter(|(source, _)| source.topic() == topic.id);
-            first_topic.is_some_and(|first| first < topic.id) || cursors.count() == topic.partitions.len()
+            let first_partitions = self.replica.with_state(|state| state.sources.first_partitions(name));
+            let needed = first_partitions.map_or(topic.partitions.len(), |count| count as usize);
+            let begun = cursors.filter(|(source, _)| (source.partition() as usize) < needed).count();
+            first_topic.is_some_and(|first| first < topic.id) || begun == needed
         };
 
         let latest = self.replica.service.info().starts.iter().filter(|(_, start)| **start == Start::Latest);

@@ -56,7 +56,7 @@ pub(crate) struct SourceEvents {
 /// A part of a read. A command batch may end after any of them.
 enum Entry {
     /// See [`SourceProgress::first_topic`](crate::service::state::SourceProgress::first_topic).
-    FirstTopic { name: String, id: u32 },
+    FirstTopic(pb::FirstTopic),
     /// Executes an event or a state, if there is one, and moves the position of a source.
     Advance { source: PartitionId, event: Option<RoutedEvent>, to: SourcePosition },
 }
@@ -158,6 +158,10 @@ impl Sources {
                 continue;
             }
 
+            // All records of a partition that was added later are new, too.
+            let is_added = executor.state().sources.first_partitions(&topic.name).is_some_and(|count| number >= count);
+            let start = if start == Start::Latest && is_added { Start::Earliest } else { start };
+
             let delivered = executor.state().sources.delivered(source).clone();
             let watch = watched.watch_task();
             let reader = Reader {
@@ -221,7 +225,7 @@ impl Sources {
             let Some(read) = self.events.front_mut() else { break };
             match read.entries.pop_front() {
                 None => drop(self.events.pop_front()),
-                Some(Entry::FirstTopic { name, id }) => executor.record_first_topic(&name, id),
+                Some(Entry::FirstTopic(first)) => executor.record_first_topic(first),
                 Some(Entry::Advance { source, event, to }) => {
                     if event.is_some_and(|event| executor.execute_routed(event) == StepResult::Poison) {
                         return StepResult::Poison;
@@ -266,9 +270,11 @@ async fn look_up(context: ReaderContext, name: String, ahead: Arc<Semaphore>) {
         return;
     }
 
-    let id = log.topic(&name).map_or(0, |topic| topic.id);
+    let topic = log.topic(&name);
+    let id = topic.as_ref().map_or(0, |topic| topic.id);
+    let partitions = topic.map_or(0, |topic| topic.partitions.len() as u32);
     let Ok(_permit) = ahead.acquire_owned().await else { return };
-    let entries = [Entry::FirstTopic { name, id }].into();
+    let entries = [Entry::FirstTopic(pb::FirstTopic { name, id, partitions })].into();
     context.mailbox.send(LeaderMessage::Events(SourceEvents { entries, _permit })).ok();
 }
 

@@ -41,7 +41,7 @@ impl Delivered {
 /// The progress in all sources of a partition, or the part of it that one batch changes.
 #[derive(Clone, Default)]
 pub(crate) struct SourceProgress {
-    first_topics: OrdMap<String, u32>,
+    first_topics: OrdMap<String, pb::FirstTopic>,
     delivered: OrdMap<PartitionId, Delivered>,
 }
 
@@ -53,11 +53,16 @@ impl SourceProgress {
     /// The id of the topic with this name when the partition first had it as a source, or 0 if there was no such topic. Ids only
     /// rise, so a topic with a higher id was created later. `None`: this is not recorded yet.
     pub(crate) fn first_topic(&self, name: &str) -> Option<u32> {
-        self.first_topics.get(name).copied()
+        self.first_topics.get(name).map(|first| first.id)
     }
 
-    pub(crate) fn set_first_topic(&mut self, name: &str, id: u32) {
-        self.first_topics.insert(name.to_owned(), id);
+    /// How many partitions that topic had then. The others were added later.
+    pub(crate) fn first_partitions(&self, name: &str) -> Option<u32> {
+        self.first_topics.get(name).map(|first| first.partitions)
+    }
+
+    pub(crate) fn set_first_topic(&mut self, first: pb::FirstTopic) {
+        self.first_topics.insert(first.name.clone(), first);
     }
 
     pub(crate) fn delivered(&self, source: PartitionId) -> &Delivered {
@@ -71,7 +76,7 @@ impl SourceProgress {
 
     /// `None`: it is empty.
     pub(crate) fn encode(&self) -> Option<pb::SourceProgress> {
-        let first_topics = self.first_topics.iter().map(|(name, id)| pb::FirstTopic { name: name.clone(), id: *id });
+        let first_topics = self.first_topics.values().cloned();
         let states = self.delivered.iter().map(|(source, delivered)| pb::DeliveredStates {
             partition: source.0,
             last_key: delivered.last_key().map(str::to_owned),
@@ -86,7 +91,7 @@ impl SourceProgress {
     pub(crate) fn apply(&mut self, stored: Option<&pb::SourceProgress>) {
         let Some(stored) = stored else { return };
         for topic in &stored.first_topics {
-            self.set_first_topic(&topic.name, topic.id);
+            self.set_first_topic(topic.clone());
         }
 
         for states in &stored.states {
