@@ -16,7 +16,7 @@ create_topic.sync(client=client, body=TopicRequest(name="visits", partitions=1))
 # The second request repeats the first one, and appends nothing.
 record = NewRecord(key="user-7", value="signed in", headers=[NewHeader(name="via", value="web")])
 for _ in range(2):
-    [position] = append_records.sync("visits", client=client, body=[record], producer="web-1", sequence=0)
+    [position] = append_records.sync("visits", client=client, body=[record], partition=0, producer="web-1", sequence=0)
     assert position.offset == 0
 
 problem = append_records.sync("visits", client=client, body=[record], expected_offset=0)

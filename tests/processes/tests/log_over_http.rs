@@ -21,13 +21,14 @@ ada | POST /t/records?expected_offset=2 | {"value":"x"} | /type | malformed
 ada | POST /t/records?expectedOffset=1 | {"value":"x"} | /actual | 2
 ada | POST /t/records?expectedKeyOffset=-1 | {"key":"a","value":"x"} | /actual | 0
 ada | POST /t/records?expectedKeyOffset=0 | {"key":"a","value":"2"} | /0/offset | 2
-ada | POST /t/records?producer=p&sequence=0 | {"value":"3"} | /0/offset | 3
-ada | POST /t/records?producer=p&sequence=0 | {"value":"3"} | /0/offset | 3
-boss | POST /t/records?producer=p&sequence=0 | {"value":"4"} | /0/offset | 4
+ada | POST /t/records?producer=p&sequence=0&partition=0 | {"value":"3"} | /0/offset | 3
+ada | POST /t/records?producer=p&sequence=0&partition=0 | {"value":"3"} | /0/offset | 3
+boss | POST /t/records?producer=p&sequence=0&partition=0 | {"value":"4"} | /0/offset | 4
 ada | POST /t/records?producer=p&sequence=5&partition=0 | {"value":"x"} | /expected | 1
 ada | POST /t/records?producer=p&sequence=5&partition=0 | {"value":"x"} | /detail | "t/0 expects sequence 1 of this producer, not 5"
 ada | POST /t/records?producer=p&sequence=0 | [{"value":"x","partition":0},{"value":"x","partition":1}] | /type | rule-violated
 ada | POST /t/records | [{"value":"x","partition":0},{"key":"a","value":"x","partition":1}] | /type | rule-violated
+ada | POST /t/records?producer=p&sequence=1 | {"value":"x"} | /errors/0/path | partition
 ada | POST /t/records?producer=p | {"value":"x"} | /type | rule-violated
 boss | POST /_audit/records | {"value":"x"} | /type | rule-violated
 ada | GET /t/partitions | | /0/end | 5

@@ -181,6 +181,12 @@ impl PageRequest {
         leadership.is_ok_and(|known| known.leader.is_none())
     }
 
+    /// The partition that a key has in a topic now. 0 if the topic is unknown.
+    pub(super) fn partition_of_key(&self, topic: &str, key: &str) -> u32 {
+        let topic = self.console.services.log().ok().and_then(|log| log.topic(topic));
+        topic.map_or(0, |topic| corduroy_log::partition_for_key(key.as_bytes(), topic.partitions.len() as u32))
+    }
+
     /// Whether a partition of a topic has no leader, or this node reaches no majority of its replicas.
     fn lacks_quorum(&self, topic: &str) -> bool {
         let Ok(log) = self.console.services.log() else { return false };

@@ -237,7 +237,10 @@ pub(super) async fn append(request: PageRequest, Path(topic): Path<String>, form
     }
 
     let key = Some(field(&form, "key")).filter(|key| !key.is_empty());
-    let partition = field(&form, "partition").parse::<u32>().ok().filter(|_| key.is_none());
+    let partition = match &key {
+        Some(key) => request.partition_of_key(&topic, key),
+        None => field(&form, "partition").parse().unwrap_or(0),
+    };
     let record = json!({ "key": key, "value": field(&form, "value"), "partition": partition });
 
     let topic = escaped(&topic);

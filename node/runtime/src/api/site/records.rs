@@ -118,7 +118,7 @@ struct AppendQuery {
     /// Append only if the last record of the key has this offset; -1: if it has none. Needs a key index.
     #[schemars(with = "Option<i64>", range(min = -1, max = i64::MAX))]
     expected_key_offset: Option<String>,
-    /// A name for the sender. With it and `sequence`, a repeated request appends nothing.
+    /// A name for the sender. With it, `sequence` and `partition`, a repeated request appends nothing.
     producer: Option<String>,
     /// How many records this producer has appended to the partition before, in this epoch.
     #[schemars(range(max = i64::MAX))]
@@ -234,7 +234,13 @@ async fn append(
     if let Some(given) = query.partition {
         records.iter_mut().for_each(|record| record.partition = Some(given));
     }
-    match entrance.append_each(&topic, records, &append_options(&call, &query)?).await {
+    let options = append_options(&call, &query)?;
+    if options.producer.is_some() && records.iter().any(|record| record.partition.is_none()) {
+        let why = "an append with a `producer` must name its `partition`: the partition of a key changes when the topic grows";
+        return Err(Problem::rule("partition", why));
+    }
+
+    match entrance.append_each(&topic, records, &options).await {
         Ok(positions) => Ok(Json(positions)),
         Err(AppendFailure { error, positions }) if positions.is_empty() => Err(error.into()),
         Err(AppendFailure { error, positions }) => {
