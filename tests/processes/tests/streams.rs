@@ -1,7 +1,7 @@
 //! Event streams over HTTP (server-sent events), on three real nodes.
 use crate::harness::{AssertExit as _, AssertNode as _, Cluster, HttpClient, run};
 use axum::body::Body;
-use corduroy_client::{Error, NewRecord, NewTopic};
+use corduroy_client::{Error, NewRecord, NewTopic, StartAt};
 use corduroy_log::testing::rounds;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
@@ -238,6 +238,42 @@ async fn positions_are_refused_by_a_recreated_topic(cluster: &Cluster, callers: 
     assert_eq!((status("2").await, status(&old).await), (200, 422), "{old}");
     let ended = timeout(TIMEOUT, subscription.next()).await.expect("the subscription ends");
     assert!(matches!(ended, Err(Error::UnknownTopic(_))), "{ended:?}");
+}
+
+/// The record of the new partition is appended before the readers know that partition.
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_that_began_at_the_end_read_added_partitions_whole() {
+    const STREAM: &str = "/_corduroy/streams/grown";
+    let cluster = Cluster::start();
+    let callers = HttpClient::of(&cluster);
+    let client = cluster.client().await;
+    cluster.admin().create(NewTopic::new("grown", 1)).await.unwrap();
+    client.append("grown", Some(0), vec![NewRecord::new("old")]).await.unwrap();
+
+    let at_end = || client.consumer("grown").start_at(StartAt::End);
+    let mut plain = at_end().open().await.unwrap();
+    let mut named = at_end().cursor("mailer").open().await.unwrap();
+    let mut member = client.group("workers").topic("grown").start_at(StartAt::End).join().await.unwrap();
+    let mut stream = open(&callers, 0, STREAM, None).await;
+    let begun = first_id(&mut stream).await;
+
+    cluster.admin().add_partitions("grown", 2).await.unwrap();
+    client.append("grown", Some(1), vec![NewRecord::new("new")]).await.unwrap();
+
+    let read_all = async { [plain.next().await, named.next().await, member.next().await] };
+    for batch in timeout(TIMEOUT, read_all).await.expect("each reader notices the partition") {
+        let batch = batch.unwrap().unwrap();
+        assert_eq!((batch.partition, batch.records[0].offset), (1, 0));
+    }
+    assert_eq!(position(&take(stream, 1).await[0]), (1, 0));
+    assert_eq!(position(&read(&callers, 0, STREAM, Some(&begun), 1).await[0]), (1, 0));
+
+    named.close().await.unwrap();
+    assert_eq!(at_end().cursor("mailer").open().await.unwrap().positions()[&1], 1);
+
+    let key = (0..).map(|n: u32| n.to_string()).find(|key| corduroy_client::partition_for_key(key.as_bytes(), 2) == 1);
+    let keyed = NewRecord::new("keyed").with_key(key.unwrap());
+    assert_eq!(client.append("grown", None, vec![keyed]).await.unwrap().partition, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

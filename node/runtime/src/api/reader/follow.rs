@@ -1,7 +1,7 @@
 //! Follows partitions of a topic as one stream of records. The records of one partition are in order.
 use super::{page, position::Position};
 use crate::security::access::{NotSignedIn, QuotaPermit, Share};
-use corduroy_log::{Consistency, Log, LogError, PlacedBatch, Record, Subscription, Timestamp};
+use corduroy_log::{Consistency, Log, LogError, PlacedBatch, Record, Subscription, Timestamp, Topic, world};
 use futures::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
@@ -11,6 +11,8 @@ use tokio::task::JoinSet;
 
 /// Pause between two attempts to reach a partition that is down.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How often a stream of a whole topic looks for added partitions.
+const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A stream of records. It waits for new ones at the end.
 pub type RecordStream = BoxStream<'static, Result<PartitionRecord, LogError>>;
@@ -67,6 +69,33 @@ pub(crate) fn follow_within(
         });
     }
     Ok(until_error(stream::select_all(streams).boxed()))
+}
+
+/// Extends the `records` of all partitions of `topic` by those of the partitions that are added later. `open` follows such
+/// partitions from offset 0.
+pub(crate) fn with_added_partitions(
+    records: RecordStream,
+    log: Log,
+    topic: Topic,
+    open: impl Fn(&[u32]) -> RecordStream + Send + 'static,
+) -> RecordStream {
+    let added = stream::unfold((log, topic), |(log, known)| async move {
+        let grown = await_growth(&log, &known).await;
+        let added = Vec::from_iter(known.partitions.len() as u32..grown.partitions.len() as u32);
+        Some((added, (log, grown)))
+    });
+    let added = added.map(move |partitions| open(&partitions)).flatten_unordered(None);
+    until_error(stream::select(records, added).boxed())
+}
+
+/// Waits until a topic has more partitions than `known`, and returns it.
+async fn await_growth(log: &Log, known: &Topic) -> Topic {
+    loop {
+        match log.topic(&known.name) {
+            Some(topic) if topic.id == known.id && topic.partitions.len() > known.partitions.len() => return topic,
+            _ => world::sleep(COUNT_INTERVAL).await,
+        }
+    }
 }
 
 /// Passes on the items of a stream up to and including its first error, and then ends at once.

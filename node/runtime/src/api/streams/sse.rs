@@ -22,7 +22,7 @@ use axum::{
         sse::{Event, KeepAlive, Sse},
     },
 };
-use corduroy_log::{Consistency, Log, LogError, Record};
+use corduroy_log::{Consistency, Log, LogError, Record, Topic};
 use futures::{StreamExt as _, future, stream};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -52,7 +52,7 @@ pub(crate) fn routes() -> Routes {
 
 #[derive(Deserialize, JsonSchema)]
 struct StreamQuery {
-    /// Only this partition. Default: all.
+    /// Only this partition. Default: all, also those that are added later.
     partition: Option<u32>,
     /// `earliest`, `latest` (default), or the first offset: 17 of one partition, 0:17,1:20 of several.
     from: Option<String>,
@@ -63,11 +63,10 @@ struct StreamQuery {
 /// What a request asks for.
 struct StreamRequest {
     partitions: Vec<u32>,
-    /// Set if there is a single partition. Then positions are plain offsets.
+    /// Set if the request names a partition. Then event ids have plain offsets.
     only: Option<u32>,
-    /// Id of the topic. Event ids include it, because a later topic with the same name has other records at the same
-    /// offsets.
-    topic_id: u32,
+    /// Event ids include its id, because a later topic with the same name has other records at the same offsets.
+    found: Topic,
     position: Position,
     key: Option<String>,
 }
@@ -79,10 +78,11 @@ async fn stream_topic(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let log = call.log()?.clone();
-    let StreamRequest { partitions, only, topic_id, position, key } =
-        read_request(query, &headers, &log, &topic).await?;
+    let StreamRequest { partitions, only, found, position, key } = read_request(query, &headers, &log, &topic).await?;
     let restore_id = log.restore_id().map_err(|error| of_topic(&topic, &error))?;
     let records = call.follow(&topic, &partitions, &position, follow::OnTrim::Skip)?;
+    let topic_id = found.id;
+    let records = if only.is_some() { records } else { with_added_partitions(records, &call, &log, found) };
 
     let decoder = call.services().decoder(&topic);
     let access_lost = {
@@ -101,6 +101,16 @@ async fn stream_topic(
     // A proxy that compresses the response would hold events back, too.
     let unbuffered = [(header::CACHE_CONTROL, "no-cache, no-transform"), (ACCEL_BUFFERING, "no")];
     Ok((unbuffered, Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE))).into_response())
+}
+
+/// Extends the records of a whole topic by those of added partitions, which count against the client's quota, too.
+fn with_added_partitions(records: follow::RecordStream, call: &Call, log: &Log, topic: Topic) -> follow::RecordStream {
+    let call = call.clone();
+    let name = topic.name.clone();
+    follow::with_added_partitions(records, log.clone(), topic, move |added| {
+        let records = call.follow(&name, added, &Position::default(), follow::OnTrim::Skip);
+        records.unwrap_or_else(|problem| stream::iter([Err(LogError::Unavailable(problem.detail().into()))]).boxed())
+    })
 }
 
 /// Turns the records of one stream into events, and tracks the position of its client.
@@ -202,7 +212,7 @@ async fn read_request(
 
     let field = if seen.is_some() { "Last-Event-ID" } else { "from" };
     check_not_past_end(log, topic, &partitions, &position, field).await?;
-    Ok(StreamRequest { partitions, only, topic_id, position, key: query.key })
+    Ok(StreamRequest { partitions, only: query.partition, found, position, key: query.key })
 }
 
 /// Parses the position in a field of a request. Refuses a position in other partitions than these.
