@@ -275,6 +275,23 @@ fn latest_reads_all_of_a_topic_that_is_created_later() {
 }
 
 #[test]
+fn latest_reads_all_of_a_partition_that_is_added_later() {
+    ServiceSim::seed(5).run(async |sim| {
+        let cluster = sim.cluster(1, |node| node).await;
+        cluster.logs().create_topic(NewTopic::new(NEWS, 1)).await.unwrap();
+        publish(&cluster, "old").await;
+        deploy_reader(sim, &cluster, Some(Start::Latest)).await;
+
+        deploy_reader(sim, &cluster, None).await;
+        cluster.logs().on(1, async |log: Log| log.add_partitions(NEWS, 2).await).await.unwrap().unwrap();
+        sim.sleep(SECOND).await;
+        cluster.logs().append(NEWS, 1, vec![amount("first".to_owned(), 1)]).await.unwrap();
+        deploy_reader(sim, &cluster, Some(Start::Latest)).await;
+        assert_eq!(received(&cluster).await, ["first"]);
+    });
+}
+
+#[test]
 fn source_whose_next_record_is_deleted_says_why_it_cannot_listen() {
     ServiceSim::seed(6).run(async |sim| {
         let cluster = sim.cluster(1, |node| node).await;
