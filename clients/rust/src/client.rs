@@ -629,14 +629,16 @@ impl<'a> NodeSelector<'a> {
         }
         self.failures += 1;
 
-        // A node may not know a new topic yet. The topic is unknown only if all nodes say so.
-        self.unknown_topic += usize::from(matches!(error, Error::UnknownTopic(_)));
+        // A node may not know a new topic or partition yet. It is unknown only if all nodes say so.
+        let lacks_partition = matches!(error, Error::PartitionOutOfRange(_));
+        self.unknown_topic += usize::from(lacks_partition || matches!(error, Error::UnknownTopic(_)));
         if self.unknown_topic >= self.client.routes().endpoints().len() {
             return None;
         }
 
         let only = self.only.is_some();
         match retry::next_step(error, CallKind::Read, address) {
+            NextStep::GiveUp if lacks_partition && !only => Some(retry::pause(&mut self.backoff)),
             NextStep::GiveUp => None,
             NextStep::After(pause) => Some(pause.max(retry::pause(&mut self.backoff))),
             NextStep::Elsewhere if only && !matches!(error, Error::Unavailable(_)) => None,
