@@ -28,7 +28,7 @@ ada | POST /t/records?producer=p&sequence=5&partition=0 | {"value":"x"} | /expec
 ada | POST /t/records?producer=p&sequence=5&partition=0 | {"value":"x"} | /detail | "t/0 expects sequence 1 of this producer, not 5"
 ada | POST /t/records?producer=p&sequence=0 | [{"value":"x","partition":0},{"value":"x","partition":1}] | /type | rule-violated
 ada | POST /t/records | [{"value":"x","partition":0},{"key":"a","value":"x","partition":1}] | /type | rule-violated
-ada | POST /t/records?producer=p&sequence=1 | {"value":"x"} | /errors/0/path | partition
+ada | POST /t/records?producer=p&sequence=1 | {"value":"x"} | /type | rule-violated
 ada | POST /t/records?producer=p | {"value":"x"} | /type | rule-violated
 boss | POST /_audit/records | {"value":"x"} | /type | rule-violated
 ada | GET /t/partitions | | /0/end | 5

@@ -165,6 +165,15 @@ impl From<LogError> for AppendFailure {
     }
 }
 
+/// Refuses an append of a producer that names no partition. A repeated one might go to another partition, and be appended twice.
+pub(crate) fn check_producer_partition(options: &AppendOptions, partition: Option<u32>) -> Result<(), LogError> {
+    if options.producer.is_some() && partition.is_none() {
+        let why = "an append with a `producer` must name its `partition`: the partition of a key changes when the topic grows";
+        return Err(LogError::Invalid(why.into()));
+    }
+    Ok(())
+}
+
 /// The start and end of each partition, or why it is down. Fails only if all partitions are down.
 pub(crate) async fn offsets_of_each(
     partitions: Vec<impl Future<Output = Result<Range<Offset>, LogError>>>,
@@ -320,11 +329,11 @@ impl Entrance<'_> {
     ) -> Result<Vec<RecordPosition>, AppendFailure> {
         let log = self.shared.log()?;
         let partitions = find_topic(log, topic).await?.partitions.len() as u32;
-        let is_routed = partitions > 1 && records.iter().any(|record| record.partition.is_none());
+        records.iter().try_for_each(|record| check_producer_partition(options, record.partition))?;
         let Batches { by_partition: batches, positions } = Batches::new(log, topic, partitions, records)?;
 
         // Sequence numbers count per partition. If a producer numbered its records across partitions, some would look like duplicates.
-        if options.producer.is_some_and(|stamp| batches.len() > 1 || (stamp.sequence > 0 && is_routed)) {
+        if options.producer.is_some() && batches.len() > 1 {
             return Err(LogError::Invalid(
                 "a producer counts its records for each partition: name one partition for the whole request".into(),
             )

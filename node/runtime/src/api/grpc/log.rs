@@ -175,6 +175,7 @@ fn find_partition(
     }
 
     let options = convert::append_options(&caller.principal, producer, expect)?;
+    entrance::check_producer_partition(&options, partition)?;
     let (number, partition) = entrance::to_append(shared.log()?, &topic, partition, &records)?;
     Ok(RoutedAppend { topic, number, partition, records, options, memory })
 }

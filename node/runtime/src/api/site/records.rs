@@ -235,11 +235,6 @@ async fn append(
         records.iter_mut().for_each(|record| record.partition = Some(given));
     }
     let options = append_options(&call, &query)?;
-    if options.producer.is_some() && records.iter().any(|record| record.partition.is_none()) {
-        let why = "an append with a `producer` must name its `partition`: the partition of a key changes when the topic grows";
-        return Err(Problem::rule("partition", why));
-    }
-
     match entrance.append_each(&topic, records, &options).await {
         Ok(positions) => Ok(Json(positions)),
         Err(AppendFailure { error, positions }) if positions.is_empty() => Err(error.into()),
