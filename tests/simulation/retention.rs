@@ -254,10 +254,8 @@ fn quiet_topic_loses_its_records_only_after_their_age() {
         let mut subscription = reading.await.unwrap();
         sim.sleep(28 * SECOND).await;
         assert_eq!(bounds(&cluster, 1, TOPIC), 0..100);
-        wait_until(&sim, "all is deleted", || {
-            cluster.nodes().into_iter().all(|node| files(&sim, node, "seg").len() <= 2)
-        })
-        .await;
+        let is_empty = |node| files(&sim, node, "seg").len() <= 2 && bounds(&cluster, node, TOPIC).is_empty();
+        wait_until(&sim, "all is deleted", || cluster.nodes().into_iter().all(is_empty)).await;
         assert_eq!(check_records(&cluster, 2, TOPIC, 100).await, 100);
 
         append(&cluster, TOPIC, 100..101).await;

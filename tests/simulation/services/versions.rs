@@ -284,6 +284,8 @@ fn stopped_replica_votes_and_takes_the_snapshot_of_its_leader() {
         let short = Retention { age: Some(10 * SECOND), bytes: None };
         cluster.logs().on(1, async move |log| log.set_retention(NAME, short).await).await.unwrap().unwrap();
         add(cluster, "a", 1).await;
+        // Node 1 must apply the entry with the old build.
+        sim.sleep(SECOND).await;
         stop(cluster, 1).await;
         for _ in 0..2 {
             add(cluster, "a", 1).await;
