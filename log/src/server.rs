@@ -180,7 +180,11 @@ async fn serve_peer(connection: Connection, hello: pb::Hello, serving: &Arc<Serv
         Err(HandshakeError::Disk(_)) => return,
     };
     let sent = outgoing.send(handshake_packet(answer)).await;
-    let (Ok(()), Some(peer)) = (sent, peer) else { return };
+    let (Ok(()), Some(peer)) = (sent, peer) else {
+        // The caller closes first. A reset from this side could overtake the refusal, and a removed node would never halt.
+        drop(world::timeout(HANDSHAKE_TIMEOUT, incoming.next()).await);
+        return;
+    };
 
     serving.processes.record_call(peer, run);
     serving.peers.reconnect_now(peer);
