@@ -319,7 +319,9 @@ impl log_server::Log for LogApi {
         let consistency = Consistency::from_wire(request.consistency, request.session_offset);
         let restore_id = self.check_position(&caller, &request.topic, request.partition, 0, History::default())?;
 
-        let cursor = partition.cursor(&request.name, consistency).await.map_err(|error| self.status(&error))?;
+        // Not from the replica alone: an added partition may still have to inherit the cursor.
+        let cursor = self.log()?.cursor(&request.topic, request.partition, &request.name, consistency).await;
+        let cursor = cursor.map_err(|error| self.status(&error))?;
         let cursor = cursor.map(|cursor| cursor.to_wire(request.name));
         Ok(Response::new(v1::FetchCursorResponse { cursor, topic_id: partition.id().topic(), restore_id }))
     }
