@@ -128,7 +128,7 @@ async fn append(args: Args, format: Format) -> Result<(), Failure> {
 
     let input = lines::open(&args.file)?;
     let client = args.grpc.client().await?;
-    let router = LineRouter::new(&client, &args).await?;
+    let mut router = LineRouter::new(&client, &args).await?;
     let partitions = args.keep_partitions.then_some(router.producers.len() as u32);
     let chunks = lines::read(input, LineParser { format: args.input, partitions, keeps_times: args.keep_times });
 
@@ -136,7 +136,7 @@ async fn append(args: Args, format: Format) -> Result<(), Failure> {
     let failed = Notify::new();
     let key = args.key.map(Bytes::from);
     let (read, (report, printed)) =
-        tokio::join!(send(chunks, &router, key, sent, &failed), print(answers, format, &failed));
+        tokio::join!(send(chunks, &mut router, key, sent, &failed), print(answers, format, &failed));
 
     // Report the most important error: a failed append, then an unreadable input, then a failed output.
     report.into_result()?;
@@ -148,17 +148,36 @@ async fn append(args: Args, format: Format) -> Result<(), Failure> {
 struct LineRouter {
     /// One for each partition that may get lines.
     producers: Vec<Producer>,
+    client: Client,
+    topic: String,
+    /// The only partition that gets lines. `None`: all do.
+    only: Option<u32>,
 }
 
 impl LineRouter {
     async fn new(client: &Client, args: &Args) -> Result<Self, Failure> {
-        let partitions = match args.partition {
-            Some(partition) => vec![partition],
-            None => client.topology(&args.topic).await?.partitions.iter().map(|route| route.partition).collect(),
+        let mut router = LineRouter {
+            producers: Vec::new(),
+            client: client.clone(),
+            topic: args.topic.clone(),
+            only: args.partition,
         };
+        router.add_producers().await?;
+        Ok(router)
+    }
+
+    /// Adds the missing producers. The topic may have got more partitions.
+    async fn add_producers(&mut self) -> Result<(), Failure> {
+        let partitions = match self.only {
+            Some(partition) => partition..=partition,
+            None => 0..=self.client.partitions(&self.topic).await?.saturating_sub(1),
+        };
+
         // After a failure nothing more is appended, so each partition has a prefix of its lines.
-        let producer = |partition| client.producer(&args.topic).partition(partition).stop_at_failure().build();
-        Ok(LineRouter { producers: partitions.into_iter().map(producer).collect() })
+        let producer = |partition| self.client.producer(&self.topic).partition(partition).stop_at_failure().build();
+        let missing = partitions.skip(self.producers.len());
+        self.producers.extend(missing.map(producer));
+        Ok(())
     }
 
     /// Index of the producer for a record with this key, in this line, counted from 0.
@@ -175,7 +194,7 @@ impl LineRouter {
 /// Sends chunks until the input ends or an append fails.
 async fn send(
     mut chunks: mpsc::Receiver<Result<Chunk, Failure>>,
-    router: &LineRouter,
+    router: &mut LineRouter,
     key: Option<Bytes>,
     sent: mpsc::Sender<PendingChunk>,
     failed: &Notify,
@@ -190,6 +209,7 @@ async fn send(
             },
         };
 
+        router.add_producers().await?;
         let mut records: Vec<Vec<NewRecord>> = router.producers.iter().map(|_| Vec::new()).collect();
         let mut producer_of_line = Vec::with_capacity(chunk.records.len());
         for (line, InputRecord { record, partition }) in (chunk.first_line..).zip(chunk.records) {
