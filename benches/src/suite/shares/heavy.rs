@@ -150,7 +150,8 @@ impl Tally {
 
     /// Runs `work`. Returns its result, and the requests per second that succeeded meanwhile.
     pub(super) async fn rate_during<T>(&self, work: impl Future<Output = T>) -> (T, f64) {
-        let (began, before) = (Instant::now(), self.succeeded());
+        let began = Instant::now();
+        let before = self.succeeded();
         let result = work.await;
         (result, self.succeeded().saturating_sub(before) as f64 / began.elapsed().as_secs_f64())
     }

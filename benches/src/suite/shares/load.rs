@@ -135,7 +135,8 @@ impl Spawner<'_> {
         let request = self.read_request();
         for _ in 0..10 {
             for mut connection in vec![self.route.connect(1024)?; STREAMS] {
-                let (request, tally) = (request.clone(), self.tally.clone());
+                let request = request.clone();
+                let tally = self.tally.clone();
                 tokio::spawn(async move {
                     let response = connection.call("Read", Body::from(request)).await;
                     let result = response.as_ref().map(|_| ()).map_err(ToString::to_string);
@@ -212,7 +213,8 @@ impl Spawner<'_> {
     ) -> Result<(), Failure> {
         for _ in 0..connections {
             let mut connection = self.route.connect(PAGE)?;
-            let (request, tally) = (request.clone(), self.tally.clone());
+            let request = request.clone();
+            let tally = self.tally.clone();
             tokio::spawn(async move {
                 loop {
                     let result = match connection.call(method, Body::from(request.clone())).await {
@@ -230,7 +232,8 @@ impl Spawner<'_> {
 
     /// Repeats a request at one node, with these bodies in turn. Numbers beyond the last node wrap around.
     fn repeat_http(&self, node: usize, method: &'static str, path: String, bodies: Vec<Bytes>) {
-        let (http, tally) = (self.route.http.clone(), self.tally.clone());
+        let http = self.route.http.clone();
+        let tally = self.tally.clone();
         tokio::spawn(async move {
             for body in bodies.into_iter().cycle() {
                 let request = HttpRequest { method, path: &path, body: Some(body), ..HttpRequest::default() };

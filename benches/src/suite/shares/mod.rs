@@ -191,7 +191,8 @@ async fn compare(
 
     // A load that had stopped on the way would make the figures of the light client look good.
     tally.wait_beyond(if load.is_repeated() { tally.succeeded() } else { 0 }).await?;
-    let (heavy_failed, last_heavy_failure) = (tally.failed(), tally.last_failure());
+    let heavy_failed = tally.failed();
+    let last_heavy_failure = tally.last_failure();
     drop(heavy);
 
     light.append(CONCURRENT, settling).await?;
