@@ -13,6 +13,7 @@ mod checkout_failover;
 mod checkpoints;
 mod cli_golden;
 mod clients;
+mod conditions;
 mod console;
 mod counter;
 mod dead_letters;

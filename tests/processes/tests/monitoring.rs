@@ -1,10 +1,5 @@
 //! What an operator sees of a program that is not the shop, with a cluster key and default settings.
-mod prometheus;
-
-use self::prometheus::Prometheus;
-use crate::harness::{
-    AssertNode as _, Cluster, HttpClient, Ports, SlowLink, TOPIC, Tracer, free_ports, isolated_command,
-};
+use crate::harness::{AssertNode as _, Cluster, HttpClient, Prometheus, SlowLink, TOPIC, Tracer, free_ports};
 use corduroy_client::NewRecord;
 use corduroy_log::telemetry::Metric;
 use serde_json::{Value, json};
@@ -14,15 +9,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_timed-counter");
 
 /// Runs a command of the program, and returns its output. The exit code is ignored.
 fn command(cluster: &Cluster, arguments: &str) -> String {
-    let addresses = |port: fn(&Ports) -> u16| {
-        cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", port(&node.ports))).collect::<Vec<_>>().join(",")
-    };
-    let mut command = isolated_command(PROGRAM);
-    command.args(arguments.split(' ')).current_dir(cluster.dir());
-    command.env("CORDUROY_CLUSTER_KEY", cluster.nodes[0].cluster_key.as_ref().unwrap());
-    command.env("CORDUROY_ADMIN", addresses(|ports| ports.admin)).env("CORDUROY_GRPC", addresses(|ports| ports.grpc));
-    command.env("CORDUROY_HTTP", addresses(|ports| ports.http));
-    let output = tokio::task::block_in_place(|| command.output()).unwrap();
+    let output = cluster.run(arguments);
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 

@@ -1,5 +1,5 @@
 //! The temporary cluster of the library, with the settings, the topic and the assertions of these tests.
-use super::{AssertExit as _, AssertNode, CORDUROY, NodeProcess, SHOP, TEST_TIMEOUT, free_ports};
+use super::{AssertExit as _, AssertNode, CORDUROY, NodeProcess, SHOP, TEST_TIMEOUT, free_ports, isolated_command};
 use corduroy::cluster::{self, DataArgs};
 use corduroy_client::{Admin, Client, ClusterStatus, Error};
 use corduroy_tls::ClusterKey;
@@ -7,6 +7,7 @@ use std::{
     fmt::Write as _,
     ops::{Deref, DerefMut},
     path::Path,
+    process::Output,
     time::Duration,
 };
 use tokio::time::Instant;
@@ -135,6 +136,20 @@ impl Cluster {
     /// Creates a client for the admin API.
     pub fn admin(&self) -> Admin {
         self.admin_with_timeout(CALL_TIMEOUT).unwrap()
+    }
+
+    /// Runs a command of the program of node 1, in the directory of the cluster and with its key. Spaces separate the arguments.
+    pub fn run(&self, arguments: &str) -> Output {
+        let first = &self.nodes[0];
+        let admin = Vec::from_iter(self.nodes.iter().map(NodeProcess::admin));
+
+        let mut command = isolated_command(first.program.as_ref().unwrap());
+        command.args(arguments.split(' ')).current_dir(self.dir());
+        command.envs(first.cluster_key.iter().map(|file| ("CORDUROY_CLUSTER_KEY", file)));
+        command.env("CORDUROY_ADMIN", admin.join(","));
+        command.env("CORDUROY_GRPC", self.grpc().join(","));
+        command.env("CORDUROY_HTTP", self.http().join(","));
+        tokio::task::block_in_place(|| command.output()).unwrap()
     }
 
     /// Creates [`TOPIC`] with three replicas per partition, and waits until every partition has a leader.

@@ -24,6 +24,7 @@ mod trace;
 
 mod browser;
 mod cluster;
+mod prometheus;
 mod up;
 
 mod load;
@@ -46,6 +47,7 @@ pub use loop_disk::{FileSystem, LoopDisk, exclude_loop_disks};
 pub use process::{
     AssertExit, AssertNode, CORDUROY, COUNTER, SHOP, corduroy, example, free_ports, resident_bytes, run,
 };
+pub use prometheus::Prometheus;
 pub use recorder::Recorder;
 pub use run::Run;
 pub use scenarios::Scenarios;

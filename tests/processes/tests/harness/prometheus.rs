@@ -1,5 +1,5 @@
 //! A real Prometheus, with the alert rules and the dashboard of `deploy/monitoring`, unchanged.
-use crate::harness::{Cluster, free_ports, http_get};
+use super::{Cluster, free_ports, http_get};
 use corduroy_runtime::http::escaped;
 use serde_json::Value;
 use std::{
@@ -61,6 +61,11 @@ impl Prometheus {
     pub async fn fires(&self, alert: &str) {
         let query = format!("ALERTS{{alertstate='firing', alertname='{alert}'}}");
         self.wait_until(&query, |series| !series.is_empty()).await;
+    }
+
+    /// Waits until the expression of an alert holds. The alert fires if that lasts.
+    pub async fn notices(&self, alert: &str) {
+        self.wait_until(&format!("ALERTS{{alertname='{alert}'}}"), |series| !series.is_empty()).await;
     }
 
     /// Waits until no alert has been firing, or only pending, for a whole minute in which all nodes were scraped.

@@ -1,0 +1,1 @@
+//! Conditions of consumers, of clients and of the limits that they reach.

@@ -1,0 +1,1 @@
+//! Conditions of disks, of their data, and of backups.
