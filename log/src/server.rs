@@ -107,6 +107,11 @@ impl Announcers {
         *newest = connection.max(*newest);
         connection < *newest
     }
+
+    /// Whether a peer announces its state on this connection.
+    fn is_newest(&self, peer: NodeId, connection: u64) -> bool {
+        self.newest.lock().expect("no panic while it is locked").get(&peer) == Some(&connection)
+    }
 }
 
 impl ServerContext {
@@ -204,6 +209,10 @@ async fn serve_peer(connection: Connection, hello: pb::Hello, serving: &Arc<Serv
 
         directory.record_confirmed(peer, packet.confirmed);
         packet.messages.into_iter().filter_map(|message| message.body).for_each(|body| caller.handle(body));
+    }
+
+    if announcers.is_newest(peer, number) {
+        serving.vitals.record_disconnect(peer);
     }
 }
 

@@ -28,6 +28,8 @@ use std::{
 /// How long the writes of a node count as overdue after a late write, or after its entries reached no majority. A slow
 /// disk has fast moments; if the node reported each of them, it would gain and lose leadership at random.
 const OVERDUE_FOR: Duration = Duration::from_secs(5);
+/// A peer sends its clock reading once a second. It counts as heard until it has missed two.
+const HEARD_FOR: Duration = Duration::from_millis(2500);
 
 /// The state of this node's disk and clock, and what the peers reported of theirs.
 pub(crate) struct Vitals {
@@ -53,6 +55,8 @@ pub(crate) struct Vitals {
 struct PeerState {
     connected: bool,
     condition: Condition,
+    /// When its last clock reading arrived. `None`: the connection that carried it has ended.
+    heard_at: Option<Instant>,
 }
 
 impl Vitals {
@@ -180,6 +184,18 @@ impl Vitals {
     /// Records the clock reading of a peer.
     pub(crate) fn record_clock(&self, peer: NodeId, wall: Timestamp) {
         self.clocks().record(peer, wall, self.began.elapsed());
+        self.others().entry(peer).and_modify(|other| other.heard_at = Some(Instant::now()));
+    }
+
+    /// Records that the connection on which a peer sends its clock readings has ended.
+    pub(crate) fn record_disconnect(&self, peer: NodeId) {
+        self.others().entry(peer).and_modify(|other| other.heard_at = None);
+    }
+
+    /// The peers whose clock readings arrive.
+    pub(crate) fn heard_peers(&self) -> Vec<NodeId> {
+        let is_heard = |other: &PeerState| other.heard_at.is_some_and(|at| at.elapsed() < HEARD_FOR);
+        self.others().iter().filter(|(_, other)| is_heard(other)).map(|(node, _)| *node).collect()
     }
 
     /// Marks this node as stopping, so that no peer transfers leadership to it. `false`: it was marked before.
@@ -231,7 +247,7 @@ impl Vitals {
         let others = self.others();
         let wanted = others.iter().filter(|(node, _)| is_wanted(**node));
         wanted
-            .map(|(&node, &PeerState { connected, condition })| Replica { node, connected, condition, matched: 0 })
+            .map(|(&node, &PeerState { connected, condition, .. })| Replica { node, connected, condition, matched: 0 })
             .collect()
     }
 

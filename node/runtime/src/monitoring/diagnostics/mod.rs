@@ -138,6 +138,7 @@ impl Observations {
             failed_handshakes: Vec::from_iter(
                 log.failed_handshakes().into_iter().map(|(peer, error)| v1::FailedHandshake { peer, error }),
             ),
+            heard: log.heard_peers(),
             key_fingerprint: lock(&self.key_fingerprint).clone(),
             unplaced_replicas: registry.unplaced_replicas(log),
             stalled_replicas: log.stalled_replicas(),

@@ -535,15 +535,19 @@ fn stopped_services(answer: &v1::NodeDiagnostics) -> impl Iterator<Item = Stoppe
 
 /// One report of each broken link. Usually both of its ends report a *detour*: they reach each other through a third node.
 fn merge_broken_links(answers: &[v1::NodeDiagnostics]) -> Vec<BrokenLink> {
-    let runs = |peer: &&u64| answers.iter().any(|answer| answer.node == **peer);
+    let heard = answers.iter().flat_map(|answer| &answer.state).flat_map(|state| state.heard.iter().copied());
+    let running = BTreeSet::from_iter(answers.iter().map(|answer| answer.node).chain(heard));
+
     let mut links = BTreeMap::new();
     for answer in answers {
         let ends = |peer: u64| [answer.node.min(peer), answer.node.max(peer)];
         for &v1::Detour { peer, through } in &answer.detours {
             links.entry(ends(peer)).or_insert(Some(through));
         }
-        for peer in answer.state.iter().flat_map(|state| &state.disconnected).filter(runs) {
-            links.insert(ends(*peer), None);
+        for peer in answer.state.iter().flat_map(|state| &state.disconnected) {
+            if running.contains(peer) {
+                links.insert(ends(*peer), None);
+            }
         }
     }
     links.into_iter().map(|(nodes, through)| BrokenLink { nodes, through }).collect()

@@ -242,13 +242,13 @@ impl ClusterReport {
         ClusterReport::new(ClusterStatus::from_answers(&answers.statuses), answers, now)
     }
 
-    /// The cluster as one node sees it without asking the others. Those that it is connected to count as ready: they report on
-    /// themselves. `diagnostics` is `None` until its log is open. `now`: in microseconds since 1970.
+    /// The cluster as one node sees it without asking the others. Those that it is connected to or hears count as ready: they report
+    /// on themselves. `diagnostics` is `None` until its log is open. `now`: in microseconds since 1970.
     pub(crate) fn of_node(status: NodeStatusResponse, diagnostics: Option<NodeDiagnostics>, now: u64) -> Self {
         let state = diagnostics.as_ref().and_then(|answer| answer.state.as_ref());
-        let is_connected =
-            |peer: &u64| *peer != status.node && state.is_none_or(|state| !state.disconnected.contains(peer));
-        let peers = status.nodes.iter().map(|node| node.id).filter(is_connected);
+        let runs =
+            |peer: &u64| state.is_none_or(|state| !state.disconnected.contains(peer) || state.heard.contains(peer));
+        let peers = status.nodes.iter().map(|node| node.id).filter(|peer| *peer != status.node && runs(peer));
         let assumed = peers.map(|node| NodeStatusResponse { node, ready: true, ..NodeStatusResponse::default() });
 
         let mut cluster = ClusterStatus::from_answers(&Vec::from_iter(assumed.chain([status.clone()])));
@@ -264,7 +264,20 @@ impl ClusterReport {
         ClusterReport::new(cluster, answers, now)
     }
 
-    fn new(cluster: ClusterStatus, Answers { statuses, diagnostics, failures }: Answers, now: u64) -> Self {
+    fn new(mut cluster: ClusterStatus, answers: Answers, now: u64) -> Self {
+        let Answers { statuses, diagnostics, mut failures } = answers;
+
+        // A missing answer may be a fault of the way that it takes. Without this, the verdict would depend on who asks.
+        let silent = Vec::from_iter(cluster.nodes.iter().filter(|node| node.pid.is_none()).map(|node| node.id));
+        for node in silent {
+            let hears = |answer: &&NodeDiagnostics| answer.state.iter().any(|state| state.heard.contains(&node));
+            if let Some(witness) = diagnostics.iter().find(hears) {
+                let why = format!("its answer does not arrive, although node {} gets messages from it", witness.node);
+                failures.insert(node, why);
+                count_as_running(&mut cluster, node);
+            }
+        }
+
         let diagnostics = Diagnostics { failures, ..Diagnostics::merge(&cluster, diagnostics, now) };
         let clocks = statuses.iter().filter_map(|status| Some((status.node, status.clock?))).collect();
         let views = statuses.into_iter().map(|status| (status.node, status.views)).collect();
@@ -301,6 +314,12 @@ impl ClusterReport {
         &self.diagnostics.health
     }
 
+    /// Whether a node has answered, or another one hears it.
+    fn runs(&self, node: u64) -> bool {
+        self.diagnostics.failures.contains_key(&node)
+            || self.cluster.nodes.iter().any(|view| view.id == node && view.pid.is_some())
+    }
+
     /// The views of a node. Empty if the node has not answered.
     fn views_of(&self, node: u64) -> &[ViewStatus] {
         self.views.get(&node).map_or(&[], Vec::as_slice)
@@ -317,6 +336,19 @@ impl ClusterReport {
             .map(|clock| Clock { ahead_millis: clock.ahead.map(|micros| micros / 1000), wrong: clock.wrong });
         let views = self.views_of(node.id).iter().map(to_view).collect();
         Node { member: node.into(), version: &node.version, zone: &node.zone, voter: node.is_voter, clock, views }
+    }
+}
+
+/// Lets a node that has not answered lead the partitions in which others follow it, and run its services.
+fn count_as_running(cluster: &mut ClusterStatus, node: u64) {
+    for partition in cluster.partitions.iter_mut().filter(|partition| partition.unconfirmed_leader == Some(node)) {
+        partition.leader = partition.unconfirmed_leader.take();
+    }
+
+    let services = cluster.nodes.iter().filter(|view| view.id == node).flat_map(|view| &view.services);
+    for service in cluster.services.iter_mut().filter(|service| services.clone().any(|name| *name == service.name)) {
+        service.running.push(node);
+        service.running.sort_unstable();
     }
 }
 

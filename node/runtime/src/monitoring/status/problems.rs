@@ -34,7 +34,7 @@ impl ClusterReport {
     /// A lost majority causes most other problems. A node to which another one is connected may still vote.
     fn report_if_majority_is_lost(&self) -> Option<Finding> {
         let voters = Vec::from_iter(self.cluster.nodes.iter().filter(|node| node.is_voter));
-        let lost = voters.iter().filter(|node| node.pid.is_none() && self.witness_of(node.id).is_none()).count();
+        let lost = voters.iter().filter(|node| !self.runs(node.id) && self.witness_of(node.id).is_none()).count();
         if lost == 0 || 2 * lost < voters.len() {
             return None;
         }
@@ -50,20 +50,20 @@ impl ClusterReport {
         let witness = self.witness_of(id);
         let nodes = &self.diagnostics.nodes;
 
-        let (text, advice) = match (node.replaced_by, node.pid, witness) {
+        let (text, advice) = match (node.replaced_by, self.runs(id), witness) {
             (Some(successor), ..) => {
                 (format!("node {successor} takes the place of node {id}"), "wait until its replicas are copied")
             }
-            (None, Some(_), _) => return None,
-            (None, None, Some(witness)) => (
+            (None, true, _) => return None,
+            (None, false, Some(witness)) => (
                 format!("node {id} does not answer, but node {} still has a connection to it", witness.node),
-                "its process hangs or is paused, or its answer is lost. If only commands say so, its admin port is out of reach or refuses these credentials",
+                "its process hangs or is paused, or the network has just begun to drop its packets",
             ),
-            (None, None, None) if let Some(failure) = nodes.iter().find_map(|other| other.failed_handshake(id)) => (
+            (None, false, None) if let Some(failure) = nodes.iter().find_map(|other| other.failed_handshake(id)) => (
                 format!("node {id} does not answer, and {failure}"),
                 "a process runs at its address, so starting it does not help. Correct this cause; the logs of both nodes say more",
             ),
-            (None, None, None) => (
+            (None, false, None) => (
                 format!("node {id} does not answer"),
                 "start it; its log says why it has stopped. If it runs, it hangs or is cut off. If it is lost for good, see `corduroy help members remove`",
             ),
@@ -206,5 +206,7 @@ fn report_data_directory(NodeState { node, directory_problem, .. }: &NodeState) 
 
 fn report_failed_diagnostics(node: u64, error: &str) -> Finding {
     let text = format!("node {node} runs, but cannot be checked: {error}");
-    Finding::new(Condition::NoDiagnostics, text, "try again, and read its log").on(node)
+    let advice = "try again, and read its log. Commands ask at its admin port, and the console at its peer port: check that the port is \
+                  open, that large packets pass (MTU), and that it accepts these credentials";
+    Finding::new(Condition::NoDiagnostics, text, advice).on(node)
 }

@@ -354,6 +354,26 @@ fn silent_node_with_connections_is_not_called_stopped() {
     assert!(text.contains("but node 1 still has a connection to it") && !text.contains("start it"), "{text}");
 }
 
+/// Node 1 leads, and is heard. Its report gets lost on the way to the console of node 2, but not on that to `status`.
+#[test]
+fn node_whose_report_is_lost_is_not_called_down() {
+    let blocked_port = v1::NodeState { disconnected: vec![1], ..Default::default() };
+    let small_mtu = v1::NodeState { stalled_replicas: vec![stalled_replicas(1)], ..Default::default() };
+
+    for (fault, cause) in [(blocked_port, Condition::BrokenLink), (small_mtu, Condition::ReplicaStalled)] {
+        let mut reports = Reports::healthy();
+        reports.0.diagnostics[1].state = Some(v1::NodeState { uptime: HOUR, heard: vec![1, 3], ..fault });
+        assert_eq!(conditions(&reports.of_cluster()), [cause]);
+
+        reports.0.statuses.remove(0);
+        reports.0.diagnostics.remove(0);
+        assert_eq!(conditions(&reports.of_cluster()), [Condition::NoDiagnostics, cause]);
+
+        let scrape = ClusterReport::of_node(reports.0.statuses.remove(0), Some(reports.0.diagnostics.remove(0)), NOW);
+        assert_eq!(conditions(&scrape), [cause]);
+    }
+}
+
 #[test]
 fn failed_handshake_is_named_whether_or_not_the_node_answers() {
     let refuse = |seen: &mut NodeDiagnostics| {

@@ -119,8 +119,7 @@ impl ClusterReport {
 
     /// Leaves out the replicas of nodes that are down: those have a finding already.
     fn stalled_replicas(&self, leader: &NodeState) -> Vec<Finding> {
-        let runs = |peer: u64| self.cluster.nodes.iter().any(|node| node.id == peer && node.pid.is_some());
-        let stalled = leader.stalled_replicas.iter().filter(|stalled| runs(stalled.peer));
+        let stalled = leader.stalled_replicas.iter().filter(|stalled| self.runs(stalled.peer));
         stalled.map(|stalled| report_stalled_replicas(leader.node, stalled)).collect()
     }
 
