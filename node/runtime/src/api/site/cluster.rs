@@ -66,12 +66,21 @@ async fn status(call: Call) -> Result<Response, Problem> {
 /// `elections_since`: in microseconds since 1970. `None`: the recent elections.
 async fn cluster_report(call: &Call, elections_since: Option<u64>) -> Result<ClusterReport, Problem> {
     let shared = &call.state().shared;
-    let log = call.log()?;
+    let Some(log) = shared.opened() else { return Ok(report_before_open(shared)) };
     let now = cluster_time(SystemTime::now(), Some(clock_status(log)));
     let since = elections_since.unwrap_or_else(|| unix_micros(now - RECENT));
 
     let reports = collect(shared, log, ReportCall { elections_since: Some(since) }).await;
     Ok(ClusterReport::from_reports(reports, unix_micros(now)))
+}
+
+/// A node that recovers its log cannot ask the others, so it reports only on itself.
+fn report_before_open(shared: &Shared) -> ClusterReport {
+    let mut status = node_status(shared);
+    status.nodes.retain(|node| node.id == status.node);
+
+    let report = NodeReport { status: Some(status), diagnostics: None };
+    ClusterReport::from_reports(vec![report], unix_micros(SystemTime::now()))
 }
 
 /// The nodes, topics and partitions, without the diagnostics.
