@@ -65,6 +65,11 @@ fn new_check(name: &str, ok: bool, detail: &str) -> Readiness {
 /// Marks the checks of new partitions, which are still in their first election, as passed. Otherwise creating a topic would make all
 /// nodes unready at once.
 fn excuse_new_partitions(log: &Log, checks: &mut [Readiness]) {
+    // A partition that has no records looks new for any time. That must not keep a node ready which is cut off from most others.
+    if 2 * log.disconnected_peers().len() >= log.nodes().len() {
+        return;
+    }
+
     let is_new = |info: PartitionInfo| info.term <= 1 && info.end == 0 && info.role != Role::Halted;
     let new: BTreeSet<String> =
         log.partitions().iter().filter(|here| is_new(here.info())).map(Partition::name).collect();
