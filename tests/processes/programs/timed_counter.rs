@@ -1,26 +1,36 @@
 //! `examples/counter` with timers and a source, which can become dead letters, with rules that hang or abort, with protobuf, and with a metric of its own.
+//! On request it also keeps notes, calls another system, and runs a projection.
 use corduroy::{
     calls::{CommandOptions, id_of_key},
     prelude::*,
     protobuf,
-    tokio::task::JoinSet,
+    tokio::{self, io::AsyncReadExt as _, net::TcpStream, task::JoinSet},
 };
 use serde::{Deserialize, Serialize};
-use std::hint::black_box;
+use std::{hint::black_box, net::SocketAddr, path::PathBuf};
 
 /// The state of one counter.
 #[derive(Clone, PartialEq, prost::Message, Serialize)]
 struct Count {
     #[prost(int64, tag = "1")]
     value: i64,
+    #[prost(string, tag = "2")]
+    #[serde(skip)]
+    notes: String,
 }
 
 /// The command: add an amount, now or after some seconds.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Add {
     amount: i64,
     #[serde(default)]
     after: u32,
+    /// The counter keeps all notes, so its state grows.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    note: String,
+    /// The system to call after the addition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    notify: Option<SocketAddr>,
 }
 
 /// The event.
@@ -28,6 +38,9 @@ struct Add {
 struct Added {
     #[prost(int64, tag = "1")]
     amount: i64,
+    #[prost(string, tag = "2")]
+    #[serde(skip)]
+    note: String,
 }
 
 protobuf!(Count, Added);
@@ -54,17 +67,21 @@ fn overflow(depth: u64) -> u64 {
 }
 
 impl Aggregate for Counter {
-    fn decide(&self, count: &Count, Add { amount, after }: Add, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+    fn decide(&self, count: &Count, add: Add, cx: &mut Decide<Self>) -> Result<(), Refusal> {
+        let Add { amount, after, .. } = add;
         if after > 0 {
-            cx.timer(format!("add {amount}")).after(Duration::from_secs(after.into()), Add { amount, after: 0 });
+            cx.timer(format!("add {amount}")).after(Duration::from_secs(after.into()), Add { after: 0, ..add });
             return Ok(());
         }
 
         misbehave("decide", cx.key());
         if count.value + amount < 0 {
             return Err(Refusal::new("out-of-range", format!("cannot add {amount} to {}", count.value)));
-        } else {
-            cx.emit(Added { amount });
+        }
+
+        cx.emit(Added { amount, note: add.note });
+        if let Some(address) = add.notify {
+            cx.effect(Notify { address });
         }
         Ok(())
     }
@@ -78,6 +95,47 @@ impl Aggregate for Counter {
 
     fn evolve(count: &mut Count, event: &Added) {
         count.value += event.amount;
+        count.notes += &event.note;
+    }
+}
+
+/// The effect: connect to another system, and wait for the first byte of its answer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Notify {
+    address: SocketAddr,
+}
+
+impl Effect for Notify {
+    const NAME: &'static str = "notify";
+    /// So long that an attempt without an answer becomes late before it fails.
+    const TIMEOUT: Duration = Duration::from_hours(1);
+    type Service = Counter;
+
+    fn id(&self) -> String {
+        self.address.to_string()
+    }
+}
+
+async fn notify(job: Job<Notify>) -> EffectResult<Notify> {
+    TcpStream::connect(job.data.address).await?.read_u8().await?;
+    Ok(Add::default())
+}
+
+/// A projection that stores only its position, in this file.
+struct Report(PathBuf);
+
+impl Projection for Report {
+    const NAME: &'static str = "report";
+    const RUNS_ON: RunsOn = RunsOn::OneNode;
+    const START: Start = Start::Earliest;
+    type Source = Counter;
+
+    async fn position(&mut self) -> Result<String, ProjectionError> {
+        Ok(tokio::fs::read_to_string(&self.0).await?)
+    }
+
+    async fn apply(&mut self, batch: Batch<Self>) -> Result<(), ProjectionError> {
+        Ok(tokio::fs::write(&self.0, batch.position).await?)
     }
 }
 
@@ -105,7 +163,7 @@ async fn burst(counter: Caller<Counter>, Path((from, count)): Path<(u64, u64)>) 
         let services = counter.services().clone();
         let id = id_of_key("", "counter", &number.to_string());
         let options = CommandOptions { is_client_key: true, ..CommandOptions::new(id) };
-        let add = Add { amount: 1, after: 0 };
+        let add = Add { amount: 1, ..Add::default() };
         commands.spawn(async move {
             (number, services.command::<Counter>(&(number % 10).to_string(), &add, &options).await)
         });
@@ -129,5 +187,11 @@ fn routes() -> Routes {
 }
 
 fn main() -> ExitCode {
-    App::new("counter").service(Counter).http(routes()).main()
+    let app = App::new("counter").service(Counter).effect(notify).http(routes());
+
+    // A projection is a consumer and holds back the retention, which most tests do not expect.
+    match std::env::var_os("REPORT_FILE") {
+        Some(file) => app.projection(async move |_| Ok(Report(file.into()))).main(),
+        None => app.main(),
+    }
 }
