@@ -390,7 +390,14 @@ groups:
         expr: max by (job) (corduroy_condition{condition="cluster-key"}) > 0
         labels: { severity: warning }
         annotations:
-          summary: "The cluster key or `tls.certificate` expires soon or has expired, or its file cannot be used"
+          summary: "The cluster key expires soon or has expired, or its file cannot be used"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyTlsCertificate
+        expr: max by (job) (corduroy_condition{condition="tls-certificate"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "`tls.certificate` is not valid now or expires soon, or its files cannot be used"
           description: "`status` names the cause, and what helps."
 
       - alert: CorduroyCredentialsExpire

@@ -53,7 +53,11 @@ impl Monitor {
             AlertKind::Request => self.observations.note_error("a request was answered with 500", uptime),
             AlertKind::MissedEvents => self.observations.note_error("a webhook has missed deleted events", uptime),
             // `status` sees these in the present state of the node.
-            AlertKind::DeadLetter | AlertKind::Loop | AlertKind::Node | AlertKind::ClusterKey => {}
+            AlertKind::DeadLetter
+            | AlertKind::Loop
+            | AlertKind::Node
+            | AlertKind::ClusterKey
+            | AlertKind::TlsCertificate => {}
         }
 
         self.pending_alerts.add(self.life.node(), kind, service, text, count);

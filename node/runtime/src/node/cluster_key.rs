@@ -19,11 +19,32 @@ use tokio::{
 /// How often the file is read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Reports the problems of one kind to the log and as alerts. A problem that lasts is reported once.
+struct Reporter {
+    kind: AlertKind,
+    reported: Option<String>,
+}
+
+impl Reporter {
+    /// Takes the current problem, and returns its text.
+    fn report(&mut self, monitor: &Monitor, problem: Option<KeyProblem>) -> Option<String> {
+        let problem = problem.map(|problem| problem.to_string());
+        if let Some(text) = problem.clone().filter(|_| problem != self.reported) {
+            tracing::warn!("{text}");
+            monitor.alert(self.kind, "", text, 1);
+        }
+
+        self.reported.clone_from(&problem);
+        problem
+    }
+}
+
 /// Keeps the cluster key of a node up to date until the node stops. Fails only if loading the key panics.
 pub(crate) async fn watch(monitor: Arc<Monitor>, security: Arc<Security>) -> Result<(), JoinError> {
     let expires = monitor.metrics.recorder.gauge(&CERTIFICATE_EXPIRES, &[]);
     let mut reload = reload_signal();
-    let mut reported = None;
+    let mut key_reporter = Reporter { kind: AlertKind::ClusterKey, reported: None };
+    let mut certificate_reporter = Reporter { kind: AlertKind::TlsCertificate, reported: None };
 
     while !monitor.life.is_stopping() {
         let path = security.path.clone();
@@ -35,17 +56,12 @@ pub(crate) async fn watch(monitor: Arc<Monitor>, security: Arc<Security>) -> Res
         let left = security.key().expires().duration_since(now);
         expires.set(left.map_or_else(|late| -late.duration().as_secs_f64(), |left| left.as_secs_f64()));
 
-        let of_certificate = reload_certificate(&monitor, &security).await.err();
-        let problems = security.status(now).err().into_iter().chain(of_certificate);
-        let problem = problems.map(|problem| problem.to_string()).reduce(|one, other| format!("{one}; {other}"));
+        let key_problem = key_reporter.report(&monitor, security.status(now).err());
+        monitor.observations.set_key_problem(key_problem);
 
-        // A problem that lasts is reported once.
-        if let Some(text) = problem.clone().filter(|_| problem != reported) {
-            tracing::warn!("{text}");
-            monitor.alert(AlertKind::ClusterKey, "", text, 1);
-        }
-        monitor.observations.set_key_problem(problem.clone());
-        reported = problem;
+        let reloaded = reload_certificate(&monitor, &security).await;
+        let certificate_problem = certificate_reporter.report(&monitor, reloaded.err());
+        monitor.observations.set_certificate_problem(certificate_problem);
 
         tokio::select! {
             _ = reload.recv() => {}

@@ -1,11 +1,18 @@
 //! Conditions of consumers, of clients and of the limits that they reach.
 use super::{expect, start_counters};
-use crate::harness::{Cluster, TOPIC, http_request, http_stream};
+use crate::harness::{AssertNode as _, Cluster, TOPIC, free_ports, http_request, http_stream};
 use axum::{Router, http::StatusCode, routing::post};
 use corduroy_client::NewRecord;
 use corduroy_runtime::status::Condition;
+use corduroy_tls::{ClientTls, Protocol, save_secret};
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use std::{fs, path::PathBuf, process::Command, time::Duration};
-use tokio::{net::TcpListener, task::block_in_place, time::sleep};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    task::block_in_place,
+    time::sleep,
+};
 
 /// Runs a command that must succeed.
 #[track_caller]
@@ -181,6 +188,53 @@ async fn truncated_file_of_the_cluster_key_cannot_be_used() {
 
     fs::write(cluster.nodes[2].cluster_key.as_ref().unwrap(), "").unwrap();
     cluster_key.appears(&cluster, "node 3: the cluster key cannot be updated").await;
+}
+
+/// Forwards unencrypted connections to an encrypted HTTP port, as long as the runtime of the test runs.
+async fn start_tls_proxy(tls: ClientTls, from: u16, to: u16) {
+    let listener = TcpListener::bind(("127.0.0.1", from)).await.unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let Ok(socket) = TcpStream::connect(("127.0.0.1", to)).await else { continue };
+            let Ok(mut node) = tls.connect(socket, Protocol::Http1).await else { continue };
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut node).await });
+        }
+    });
+}
+
+/// A certificate in PEM that is valid from the year 2000 until the start of `year`.
+fn certificate_until(year: i32, key: &KeyPair) -> String {
+    let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+    params.not_before = date_time_ymd(2000, 1, 1);
+    params.not_after = date_time_ymd(year, 1, 1);
+    params.self_signed(key).unwrap().pem()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in .ci/nightly"]
+async fn own_certificate_is_replaced_by_an_expired_one() {
+    let mut cluster = Cluster::configured();
+    cluster.secure();
+
+    let key = KeyPair::generate().unwrap();
+    let chain_file = cluster.dir().join("chain.pem");
+    let key_file = cluster.dir().join("key.pem");
+    fs::write(&chain_file, certificate_until(3000, &key)).unwrap();
+    save_secret(&key_file, &key.serialize_pem(), true).unwrap();
+    for (name, file) in [("CORDUROY_TLS_CERTIFICATE", &chain_file), ("CORDUROY_TLS_KEY", &key_file)] {
+        cluster.node(3).environment.insert(name.to_owned(), file.display().to_string());
+    }
+
+    // The certificate encrypts the HTTP port, but the harness and its Prometheus have no TLS.
+    let encrypted_port = free_ports().http;
+    let tls = ClientTls::new(cluster.credentials.as_ref().unwrap()).unwrap();
+    start_tls_proxy(tls, cluster.node(3).ports.http, encrypted_port).await;
+    cluster.node(3).start_with(&[&format!("--listen-http=127.0.0.1:{encrypted_port}")]);
+    cluster.start_all();
+    let tls_certificate = expect(&cluster, Condition::TlsCertificate).await;
+
+    fs::write(&chain_file, certificate_until(2001, &key)).unwrap();
+    tls_certificate.appears(&cluster, "node 3: certificate 1 in tls.certificate has expired").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,6 +17,8 @@ pub(crate) enum AlertKind {
     Node,
     /// The file with the cluster key cannot be used, or the key expires soon.
     ClusterKey,
+    /// `tls.certificate` is not valid now or expires soon, or its files cannot be used.
+    TlsCertificate,
     /// The retention of a topic has deleted events before a webhook was called for them.
     MissedEvents,
 }

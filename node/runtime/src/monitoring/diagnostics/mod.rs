@@ -68,6 +68,7 @@ pub(crate) struct Observations {
     /// The uptime at the last error of each kind.
     errors: Mutex<BTreeMap<&'static str, Duration>>,
     key_problem: Mutex<Option<String>>,
+    certificate_problem: Mutex<Option<String>>,
     key_fingerprint: Mutex<Option<String>>,
     expiring_tokens: Arc<ExpiringTokens>,
     process: Mutex<ProcessState>,
@@ -105,9 +106,14 @@ impl Observations {
         *lock(&self.key_fingerprint) = Some(fingerprint);
     }
 
-    /// Remembers what is wrong with the cluster key or the certificate now.
+    /// Remembers what is wrong with the cluster key now.
     pub(crate) fn set_key_problem(&self, problem: Option<String>) {
         *lock(&self.key_problem) = problem;
+    }
+
+    /// Remembers what is wrong with `tls.certificate` now.
+    pub(crate) fn set_certificate_problem(&self, problem: Option<String>) {
+        *lock(&self.certificate_problem) = problem;
     }
 
     pub(crate) fn set_process_state(&self, state: ProcessState) {
@@ -149,6 +155,7 @@ impl Observations {
             failing_consumers: consumers::failing(of_program),
             recent_errors: errors.keys().map(|what| (*what).to_owned()).collect(),
             key_problem: lock(&self.key_problem).clone(),
+            certificate_problem: lock(&self.certificate_problem).clone(),
             expiring_credentials: self
                 .expiring_tokens
                 .report(log.env().clock.now(), |token| log.access_grant_of_token(token)),

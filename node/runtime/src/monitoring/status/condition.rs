@@ -227,8 +227,10 @@ conditions! {
     WrongClock "wrong-clock" Warning Nodes;
     /// The log time of a partition is more than a minute ahead of the clocks.
     LogTimeAhead "log-time-ahead" Warning Nodes;
-    /// The cluster key or `tls.certificate` expires soon or has expired, or its file cannot be used.
+    /// The cluster key expires soon or has expired, or its file cannot be used.
     ClusterKey "cluster-key" Warning Nodes;
+    /// `tls.certificate` is not valid now or expires soon, or its files cannot be used.
+    TlsCertificate "tls-certificate" Warning Nodes;
     /// A client uses credentials that have expired, or soon will.
     CredentialsExpire "credentials-expire" Warning Nodes;
     /// There is no complete backup from the last 26 hours.

@@ -96,8 +96,10 @@ pub struct NodeState {
     pub failing_consumers: Vec<String>,
     /// The kinds of errors of the last ten minutes, as texts.
     pub recent_errors: Vec<String>,
-    /// What is wrong with its cluster key or its certificate.
+    /// What is wrong with its cluster key.
     pub key_problem: Option<String>,
+    /// What is wrong with its `tls.certificate`.
+    pub certificate_problem: Option<String>,
     /// The credentials in use there that have expired or soon will, as clauses. At most 20.
     pub expiring_credentials: Vec<String>,
     /// What has happened to its data directory.
@@ -696,6 +698,7 @@ impl From<&v1::NodeDiagnostics> for NodeState {
             failing_consumers: state.failing_consumers,
             recent_errors: state.recent_errors,
             key_problem: state.key_problem,
+            certificate_problem: state.certificate_problem,
             expiring_credentials: state.expiring_credentials,
             directory_problem: state.directory_problem,
             open_files: state.open_files.map(usage),

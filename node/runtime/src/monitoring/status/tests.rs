@@ -174,6 +174,7 @@ impl Reports {
                 state.time_ahead = Some(v1::TimeAhead { partition: "notes/0".into(), ahead: HOUR })
             }
             Condition::ClusterKey => state.key_problem = Some("the cluster key expires in 3 days".into()),
+            Condition::TlsCertificate => state.certificate_problem = Some("tls.certificate has expired".into()),
             Condition::CredentialsExpire => state.expiring_credentials.push("credentials of ada expire".into()),
             Condition::NoRecentBackup => {
                 all.diagnostics.iter_mut().for_each(|seen| seen.backups = vec![backup(30, BackupState::Complete)]);

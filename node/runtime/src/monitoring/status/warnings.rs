@@ -328,6 +328,9 @@ fn report_node(state: &NodeState) -> Vec<Finding> {
     if let Some(problem) = &state.key_problem {
         found.push(Finding::new(Condition::ClusterKey, format!("node {node}: {problem}"), ""));
     }
+    if let Some(problem) = &state.certificate_problem {
+        found.push(Finding::new(Condition::TlsCertificate, format!("node {node}: {problem}"), ""));
+    }
     found.into_iter().map(|finding| finding.on(node)).collect()
 }
 
