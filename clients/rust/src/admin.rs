@@ -169,6 +169,8 @@ pub struct DiskView {
     pub free_bytes: u64,
     /// Size of the file system in bytes.
     pub total_bytes: u64,
+    /// Appends are refused if fewer bytes are free.
+    pub low_bytes: u64,
 }
 
 /// Status of a partition, from its leader, or else from the replica with the newest term.
@@ -648,6 +650,7 @@ fn merge_nodes(answers: &[v1::NodeStatusResponse], newest: Option<&v1::NodeStatu
                 space: disk.space.clone(),
                 free_bytes: disk.free_bytes,
                 total_bytes: disk.total_bytes,
+                low_bytes: disk.low_bytes,
             });
             let failing = answer.checks.iter().filter(|check| !check.ok);
             view.waiting_for = failing.map(|check| format!("{}: {}", check.name, check.detail)).collect();

@@ -248,14 +248,23 @@ fn describe_state(node: &NodeView) -> String {
     let running = match (node.pid, node.ready) {
         (None, _) => "no answer",
         (Some(_), false) => "not ready",
-        (Some(_), true) if node.disk.as_ref().is_some_and(|disk| disk.space == "full") => "disk full",
-        (Some(_), true) if has_low_disk(node) => "disk low",
-        (Some(_), true) => "ready",
+        (Some(_), true) => node.disk.as_ref().and_then(describe_shortage).unwrap_or("ready"),
     };
     match (&*node.state, node.replaced_by) {
         (_, Some(successor)) => format!("lost, node {successor} takes its place"),
         ("leaving", None) => format!("{running}, being emptied"),
         _ => running.to_owned(),
+    }
+}
+
+/// Why a node with this disk refuses appends. `None`: it accepts them.
+fn describe_shortage(disk: &DiskView) -> Option<&'static str> {
+    match &*disk.space {
+        "plenty" => None,
+        // The file system has no inodes left, or a quota is reached. `status` tells these apart.
+        "full" if disk.free_bytes > disk.low_bytes => Some("cannot create files"),
+        "full" => Some("disk full"),
+        _ => Some("disk low"),
     }
 }
 
@@ -296,7 +305,12 @@ mod tests {
             peer: format!("127.0.0.1:{}", 7100 + id),
             pid: Some(7),
             ready: true,
-            disk: Some(DiskView { space: "plenty".into(), free_bytes: 41_000_000_000, total_bytes: 252_000_000_000 }),
+            disk: Some(DiskView {
+                space: "plenty".into(),
+                free_bytes: 41_000_000_000,
+                total_bytes: 252_000_000_000,
+                low_bytes: 12_600_000_000,
+            }),
             ..NodeView::default()
         };
         let lost = NodeView { replaced_by: Some(5), pid: None, ready: false, disk: None, ..node(3, "replaced") };
@@ -366,6 +380,13 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
         cluster.nodes[0].disk = Some(disk);
         let text = to_text(&cluster);
         assert!(text.contains("\n1     disk low  "), "{text}");
+    }
+
+    #[test]
+    fn disk_that_refuses_files_despite_free_bytes_is_not_called_full() {
+        let disk = |free_bytes| DiskView { space: "full".into(), free_bytes, total_bytes: 1000, low_bytes: 50 };
+        assert_eq!(describe_shortage(&disk(10)), Some("disk full"));
+        assert_eq!(describe_shortage(&disk(900)), Some("cannot create files"));
     }
 
     #[test]

@@ -147,7 +147,12 @@ mod tests {
 
     #[test]
     fn full_disk_is_named_as_the_reason() {
-        let disk = |space: &str| DiskView { space: space.into(), free_bytes: 187 << 20, total_bytes: 700 << 20 };
+        let disk = |space: &str| DiskView {
+            space: space.into(),
+            free_bytes: 187 << 20,
+            total_bytes: 700 << 20,
+            low_bytes: 256 << 20,
+        };
         let node = |space: &str| NodeView {
             id: 1,
             pid: Some(7),

@@ -588,7 +588,7 @@ fn json_has_exactly_the_documented_shape() {
             peer: "127.0.0.1:7101".into(),
             http: "127.0.0.1:8001".into(),
             grpc: "127.0.0.1:7001".into(),
-            disk: Some(DiskView { space: "low".into(), free_bytes: 5, total_bytes: 100 }),
+            disk: Some(DiskView { space: "low".into(), free_bytes: 5, total_bytes: 100, low_bytes: 10 }),
             ..NodeView::default()
         }],
         partitions: vec![PartitionView {
