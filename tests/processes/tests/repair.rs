@@ -1,7 +1,6 @@
 //! F14: a bit flips on the disk of a running node.
-use crate::harness::{Cluster, Run, http_get, wait_until};
+use crate::harness::{Cluster, Run, StoredByte, http_get, wait_until};
 use corduroy_tests::checker::Progress;
-use std::{fs, os::unix::fs::FileExt as _};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scrub_repairs_a_flipped_bit_under_load() {
@@ -12,15 +11,10 @@ async fn scrub_repairs_a_flipped_bit_under_load() {
     let value = [b'!'; 64];
     run.cluster.admin().create_topic("cold", 1, Some(3)).await.unwrap();
     client.append("cold", Some(0), vec![corduroy_client::NewRecord::new(value.to_vec())]).await.unwrap();
-    let wal = run.cluster.node(2).data.join("wal");
-    let (path, at) = wait_until("the record to be on node 2", || {
-        let paths = fs::read_dir(&wal).unwrap().map(|file| file.unwrap().path());
-        let find = |path| Some((fs::read(&path).ok()?.windows(64).position(|found| found == value)?, path));
-        paths.into_iter().find_map(find).map(|(at, path)| (path, at)).ok_or_else(String::new)
-    });
+    let byte = StoredByte::find(&run.cluster.node(2).data, &value);
 
     run.begin_fault("a bit flips on node 2", Progress::Throughout);
-    fs::OpenOptions::new().write(true).open(&path).unwrap().write_all_at(b" ", at as u64).unwrap();
+    byte.flip_bit();
     let port = run.cluster.node(2).ports.http;
     wait_until("the repair", || match http_get(port, "/metrics") {
         Ok((200, metrics)) if metrics.contains("corduroy_repaired_entries_total{node=\"2\"} 1") => Ok(()),
@@ -29,7 +23,7 @@ async fn scrub_repairs_a_flipped_bit_under_load() {
     run.faults.mark_fired();
     run.wait_for_progress().await;
     run.end_fault();
-    assert_eq!(fs::read(&path).unwrap()[at], b'!');
+    assert_eq!(byte.read(), b'!');
     // This verifies every byte of all three nodes.
     run.check().await;
 }

@@ -15,6 +15,7 @@
 //! **Invariant**: nothing here asserts how long something took. Deadlines only end a test that hangs, because other
 //! tests run at the same time, some with their own clusters: as many as the machine has cores.
 
+mod bit_flip;
 mod http;
 mod loop_disk;
 mod process;
@@ -25,6 +26,7 @@ mod trace;
 mod browser;
 mod cluster;
 mod prometheus;
+mod restore;
 mod up;
 
 mod load;
@@ -37,6 +39,7 @@ mod scenarios;
 mod shop;
 pub mod stores;
 
+pub use bit_flip::StoredByte;
 pub use browser::Browser;
 pub use check::{FaultLog, PassCriteria, settle};
 pub use cluster::{Cluster, SHOP_PARTITIONS, TOPIC, topic_leaders};
@@ -49,6 +52,7 @@ pub use process::{
 };
 pub use prometheus::Prometheus;
 pub use recorder::Recorder;
+pub use restore::{restore, start_restored};
 pub use run::Run;
 pub use scenarios::Scenarios;
 pub use shop::{HttpClient, wait_ready};
