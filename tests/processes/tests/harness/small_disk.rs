@@ -1,10 +1,11 @@
 //! A small file system for one data directory, which a test can fill.
 use std::{
-    fs::{self, OpenOptions},
+    fs::{self, File, OpenOptions},
     io::{ErrorKind, Write as _},
     path::{Path, PathBuf},
     process::Command,
 };
+use uuid::Uuid;
 
 /// A mounted tmpfs, unmounted when dropped. Syncs have no effect on it, so it can only test a lack of space.
 #[derive(Debug)]
@@ -13,15 +14,15 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Creates the directory `at` and mounts a tmpfs of this size on it.
+    /// Creates the directory `at` and mounts a tmpfs of this size on it, with 1000 inodes.
     ///
     /// # Panics
     /// If this process may not mount file systems.
     pub fn mount(at: &Path, mebibytes: u32) -> Self {
         fs::create_dir_all(at).expect("a temporary directory");
 
-        let size = format!("size={mebibytes}m,mode=0700");
-        let output = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(at).output();
+        let options = format!("size={mebibytes}m,nr_inodes=1000,mode=0700");
+        let output = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(at).output();
         let output = output.expect("this test needs the program `mount`");
         assert!(output.status.success(), "this test needs root: {}", String::from_utf8_lossy(&output.stderr));
 
@@ -47,6 +48,24 @@ impl SmallDisk {
             }
         }
         filled
+    }
+
+    /// Writes a file that takes all free space except this much. The disk is at no time fuller than that.
+    pub fn fill_except(&self, mebibytes: u32) {
+        let length = self.free() - (u64::from(mebibytes) << 20);
+        fs::write(self.filler(), vec![0xf1; length as usize]).expect("that much is free");
+    }
+
+    /// Creates empty files until at most this many inodes are free.
+    pub fn use_inodes_except(&self, inodes: u64) {
+        while rustix::fs::statvfs(&self.at).expect("it is mounted").f_favail > inodes {
+            match File::create(self.at.join(format!("filler-{}", Uuid::new_v4()))) {
+                Ok(_) => {}
+                // The node has taken the last one.
+                Err(error) if error.kind() == ErrorKind::StorageFull => break,
+                Err(error) => panic!("creating a filler file: {error}"),
+            }
+        }
     }
 
     /// Free space in bytes.
