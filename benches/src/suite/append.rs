@@ -9,7 +9,7 @@ mod load;
 use super::{
     DataArgs, Report,
     cluster::Cluster,
-    counts::{CountMeter, Counts},
+    counts::{CountArgs, CountMeter, Counts},
     cpu::{CpuClock, CpuSeconds},
     idle,
     latencies::{Latencies, rounded},
@@ -66,6 +66,8 @@ pub(super) struct Args {
     /// Use the Kafka port: idempotent producers, one batch per request, and at most five in flight.
     #[arg(long, conflicts_with = "secure")]
     kafka: bool,
+    #[command(flatten)]
+    count_args: CountArgs,
     #[command(flatten)]
     pub(super) data_args: DataArgs,
 }
@@ -126,7 +128,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
     let client = cluster.client(window).await?;
     eprintln!("appending for {WARM_UP:?} of warm-up and {} s", args.seconds);
     let pids = cluster.pids();
-    let mut meter = CountMeter::new(cluster)?;
+    let mut meter = CountMeter::new(cluster, &args.count_args)?;
     meter.start().await;
     let before = CpuClock::read(&pids);
     let result = tokio::select! {

@@ -3,7 +3,7 @@ use super::{
     DataArgs, Report,
     cluster::Cluster,
     cluster_runner::ClusterRunner,
-    counts::{CountMeter, Counts},
+    counts::{CountArgs, CountMeter, Counts},
     cpu::{CpuClock, CpuMillis},
     latencies::Latencies,
 };
@@ -44,6 +44,8 @@ pub(super) struct Args {
     /// Number of counters.
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     keys: u64,
+    #[command(flatten)]
+    count_args: CountArgs,
     #[command(flatten)]
     pub(super) data_args: DataArgs,
 }
@@ -161,11 +163,12 @@ async fn embed_leader(cluster: &mut Cluster) -> Result<Services, Failure> {
 
 /// Runs the callers. `send` gets the number of a command, and its key.
 async fn closed_loop<F: Future<Output = Result<(), Failure>> + Send>(
-    &Args { seconds, callers, keys, .. }: &Args,
+    args: &Args,
     cluster: &Cluster,
     send: impl FnOnce(u64, u64) -> F + Clone + Send + 'static,
 ) -> Result<Measurement, Failure> {
-    let mut meter = CountMeter::new(cluster)?;
+    let Args { seconds, callers, keys, .. } = *args;
+    let mut meter = CountMeter::new(cluster, &args.count_args)?;
     meter.start().await;
     let before = CpuClock::read(&cluster.pids());
     let began = Instant::now();

@@ -1,21 +1,36 @@
 //! The work of all nodes per log entry: messages, socket writes, syncs, task polls and context switches.
 //!
 //! Counts vary less between runs than times do, so they show small gains. Context switches are from `/proc`, all others from `/metrics`.
-use super::{cluster::Cluster, latencies::rounded};
+//! On request, `perf` counts further events.
+use super::{
+    cluster::Cluster,
+    latencies::rounded,
+    perf::{EventCounts, Perf},
+};
 use corduroy::cli::{Failure, HttpClient, HttpRequest};
 use corduroy_log::telemetry::{MessageKind, Metric, catalog};
 use futures::future::try_join_all;
 use serde::Serialize;
-use std::{collections::BTreeMap, fmt, fs, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fmt, fs, io, path::PathBuf, time::Duration};
 
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Flags for further counts.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct CountArgs {
+    /// Also count the system calls of the nodes, or these events, with the program perf. This needs root, and slows the nodes.
+    #[arg(long, value_name = "EVENT,...", num_args = 0..=1, default_missing_value = "raw_syscalls:sys_enter")]
+    perf: Option<String>,
+}
 
 /// Counts the work of a cluster between [`CountMeter::start`] and [`CountMeter::finish`]. No node may restart in between.
 pub(super) struct CountMeter {
     client: HttpClient,
     nodes: usize,
     pids: Vec<u32>,
+    perf_events: Option<String>,
     before: Option<Reading>,
+    perf: Option<Perf>,
 }
 
 /// The counters at one moment.
@@ -24,6 +39,8 @@ struct Reading {
     metrics: String,
     /// Context switches by thread, so that a thread that ends does not reduce the sum. Empty if the system does not report them.
     switches: BTreeMap<PathBuf, u64>,
+    /// The events that `perf` has counted since the first reading.
+    events: EventCounts,
 }
 
 /// The work of all nodes during a measurement.
@@ -47,26 +64,44 @@ struct Work {
     task_polls: f64,
     /// With an embedded node, those of the client are included. `None` if the system does not report them.
     context_switches: Option<f64>,
+    /// The events of `--perf`. They include those of the client in the same case.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    perf: EventCounts,
 }
 
 impl CountMeter {
     /// All nodes must run. One without a process of its own is embedded in this process.
-    pub(super) fn new(cluster: &Cluster) -> Result<Self, Failure> {
+    pub(super) fn new(cluster: &Cluster, args: &CountArgs) -> Result<Self, Failure> {
         let nodes = cluster.nodes.len();
         let mut pids = cluster.pids();
         if pids.len() < nodes {
             pids.push(std::process::id());
         }
-        Ok(CountMeter { client: cluster.http_client()?, nodes, pids, before: None })
+        Ok(CountMeter {
+            client: cluster.http_client()?,
+            nodes,
+            pids,
+            perf_events: args.perf.clone(),
+            before: None,
+            perf: None,
+        })
     }
 
     pub(super) async fn start(&mut self) {
         self.before = self.read().await;
+        if let Some(events) = &self.perf_events {
+            self.perf = Perf::start(events, &self.pids).await.inspect_err(warn_of_perf).ok();
+        }
     }
 
     /// Returns the work since the start. `None` if a node did not answer: the rest of the measurement is still useful.
-    pub(super) async fn finish(&self, operations: u64) -> Option<Counts> {
-        let after = self.read().await?;
+    pub(super) async fn finish(mut self, operations: u64) -> Option<Counts> {
+        let events = match self.perf.take() {
+            Some(perf) => perf.finish().await.inspect_err(warn_of_perf).unwrap_or_default(),
+            None => EventCounts::new(),
+        };
+
+        let after = Reading { events, ..self.read().await? };
         Some(after.since(self.before.as_ref()?, operations))
     }
 
@@ -74,7 +109,7 @@ impl CountMeter {
         let switches = self.pids.iter().copied().flat_map(switches_by_thread).collect();
         let scrapes = Vec::from_iter((0..self.nodes).map(|node| self.scrape(node)));
         match try_join_all(scrapes).await {
-            Ok(texts) => Some(Reading { metrics: texts.join("\n"), switches }),
+            Ok(texts) => Some(Reading { metrics: texts.join("\n"), switches, events: EventCounts::new() }),
             Err(failure) => {
                 eprintln!("the report has no counts, because the metrics of a node cannot be read: {failure}");
                 None
@@ -88,6 +123,10 @@ impl CountMeter {
         let body = response.success(request.path).map_err(Failure::refused)?;
         Ok(body.as_str().unwrap_or_default().to_owned())
     }
+}
+
+fn warn_of_perf(error: &io::Error) {
+    eprintln!("the report lacks the events of --perf: install perf, and run as root. Its error: {error}");
 }
 
 impl Reading {
@@ -108,6 +147,7 @@ impl Reading {
 
         let switches =
             self.switches.iter().map(|(thread, now)| now.saturating_sub(*before.switches.get(thread).unwrap_or(&0)));
+        let events = self.events.iter().map(|(group, count)| (group.clone(), rounded(count / divisor.max(1) as f64)));
         Work {
             messages: of(&catalog::PEER_MESSAGES, ""),
             messages_by_kind: MessageKind::ALL.map(|kind| (kind.as_str(), of_kind(kind.as_str()))).into(),
@@ -115,6 +155,7 @@ impl Reading {
             syncs: of(&catalog::WAL_SYNCS, ""),
             task_polls: of(&catalog::TASK_POLLS, ""),
             context_switches: switches.reduce(u64::saturating_add).map(divide),
+            perf: events.collect(),
         }
     }
 
@@ -155,9 +196,10 @@ impl Counts {
 
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Work { messages, socket_writes, syncs, task_polls, context_switches, .. } = self;
+        let Work { messages, socket_writes, syncs, task_polls, context_switches, perf, .. } = self;
         write!(f, "{messages} messages, {socket_writes} socket writes, {syncs} syncs, {task_polls} polls")?;
-        context_switches.map_or(Ok(()), |switches| write!(f, ", {switches} context switches"))
+        context_switches.map_or(Ok(()), |switches| write!(f, ", {switches} context switches"))?;
+        perf.iter().try_for_each(|(group, count)| write!(f, ", {count} {group}"))
     }
 }
 
@@ -175,6 +217,7 @@ mod tests {
         let before = Reading {
             metrics: "corduroy_leader_entries_total{node=\"1\"} 5".into(),
             switches: [("ended".into(), 900), ("running".into(), 10)].into(),
+            events: EventCounts::new(),
         };
         let metrics = [
             "# TYPE corduroy_leader_entries_total counter",
@@ -185,13 +228,14 @@ mod tests {
             "corduroy_wal_syncs_total{node=\"1\"} 30",
         ];
         let switches = [("running".into(), 40), ("new".into(), 10)].into();
-        let after = Reading { metrics: metrics.join("\n"), switches };
+        let events = [("raw_syscalls".to_owned(), 60.0)].into();
+        let after = Reading { metrics: metrics.join("\n"), switches, events };
 
         assert_eq!(
             Counts::line(Some(&after.since(&before, 20)), "command"),
-            "\n  per entry: 2.5 messages, 0 socket writes, 3 syncs, 0 polls, 4 context switches; messages by kind: append 0, \
-             commit 0, ack 2, heartbeat 0, heartbeat-ack 0.5, other 0; per command: 0.5 entries, 1.25 messages, 0 socket \
-             writes, 1.5 syncs, 0 polls, 2 context switches"
+            "\n  per entry: 2.5 messages, 0 socket writes, 3 syncs, 0 polls, 4 context switches, 6 raw_syscalls; \
+             messages by kind: append 0, commit 0, ack 2, heartbeat 0, heartbeat-ack 0.5, other 0; per command: \
+             0.5 entries, 1.25 messages, 0 socket writes, 1.5 syncs, 0 polls, 2 context switches, 3 raw_syscalls"
         );
     }
 }

@@ -5,7 +5,7 @@
 use super::{
     ClusterRunner, DataArgs, Report,
     cluster::Cluster,
-    counts::{CountMeter, Counts},
+    counts::{CountArgs, CountMeter, Counts},
     cpu::CpuClock,
     idle::{self, IdleCost},
     latencies::{Latencies, rounded},
@@ -56,6 +56,8 @@ pub(super) struct Args {
     /// Duration of each of the two measurements in seconds: of the idle cluster, and under load.
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
+    #[command(flatten)]
+    count_args: CountArgs,
     #[command(flatten)]
     pub(super) data_args: DataArgs,
 }
@@ -131,7 +133,7 @@ async fn row(args: &Args, partitions: u32, cluster: &mut Cluster) -> Result<Row,
     eprintln!("appending for {WARM_UP:?} of warm-up and {time:?}");
     let client = cluster.client(8 << 20).await?;
     let pids = cluster.pids();
-    let mut meter = CountMeter::new(cluster)?;
+    let mut meter = CountMeter::new(cluster, &args.count_args)?;
     meter.start().await;
     let worker = Worker {
         targets: targets::of_topic(TOPIC, partitions).into(),

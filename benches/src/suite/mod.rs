@@ -45,6 +45,7 @@ mod counts;
 mod cpu;
 mod machine;
 mod memory;
+mod perf;
 
 mod cluster_runner;
 

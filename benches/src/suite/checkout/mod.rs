@@ -18,7 +18,7 @@ use super::{
     DataArgs, Report,
     cluster::Cluster,
     cluster_runner::ClusterRunner,
-    counts::{CountMeter, Counts},
+    counts::{CountArgs, CountMeter, Counts},
     cpu::{CpuClock, CpuMillis},
     latencies::Latencies,
 };
@@ -62,6 +62,8 @@ pub(super) struct Args {
     /// Skip the measurement in which a leader is killed.
     #[arg(long)]
     no_kill: bool,
+    #[command(flatten)]
+    count_args: CountArgs,
     #[command(flatten)]
     pub(super) data_args: DataArgs,
 }
@@ -167,13 +169,13 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CheckoutReport, Failu
     for rate in &args.rates {
         eprintln!("open loop at {rate} checkouts/s for {} s", args.seconds);
         tokio::time::sleep(PAUSE).await;
-        let MeasuredRun { run, cost } = measure_cost(cluster, load.open(*rate, duration)).await?;
+        let MeasuredRun { run, cost } = measure_cost(args, cluster, load.open(*rate, duration)).await?;
         results.add(&run.results);
         open.push(OpenLoop { per_second: *rate, latencies: run.latencies, retried: run.retried, cost });
     }
     eprintln!("closed loop with {} callers for {} s", args.callers, args.seconds);
     tokio::time::sleep(PAUSE).await;
-    let MeasuredRun { run, cost } = measure_cost(cluster, load.closed(args.callers, duration)).await?;
+    let MeasuredRun { run, cost } = measure_cost(args, cluster, load.closed(args.callers, duration)).await?;
     results.add(&run.results);
     let per_second = (run.results.confirmed.len() as f64 / run.took.as_secs_f64()).round();
     let closed = ClosedLoop { callers: args.callers, per_second, latencies: run.latencies, cost };
@@ -190,9 +192,9 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CheckoutReport, Failu
     })
 }
 
-async fn measure_cost(cluster: &Cluster, load: impl Future<Output = Run>) -> Result<MeasuredRun, Failure> {
+async fn measure_cost(args: &Args, cluster: &Cluster, load: impl Future<Output = Run>) -> Result<MeasuredRun, Failure> {
     let pids = cluster.pids();
-    let mut meter = CountMeter::new(cluster)?;
+    let mut meter = CountMeter::new(cluster, &args.count_args)?;
     meter.start().await;
     let before = CpuClock::read(&pids);
     let run = load.await;

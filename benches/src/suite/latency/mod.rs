@@ -18,7 +18,7 @@ mod transport;
 use super::{
     DataArgs, Report,
     cluster::Cluster,
-    counts::{CountMeter, Counts},
+    counts::{CountArgs, CountMeter, Counts},
     latencies::{Latencies, rounded},
     leaders::create_topic_led_by,
 };
@@ -66,6 +66,8 @@ pub(super) struct Args {
     /// Size of a record's value.
     #[arg(long, value_name = "BYTES", default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..=1 << 20))]
     record_bytes: u32,
+    #[command(flatten)]
+    count_args: CountArgs,
     #[command(flatten)]
     pub(super) data_args: DataArgs,
 }
@@ -124,7 +126,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Latenc
     let mut task = JoinSet::new();
     task.spawn(measure_alternating(
         transports.map(MeasuredTransport::new),
-        CountMeter::new(cluster)?,
+        CountMeter::new(cluster, &args.count_args)?,
         value,
         Duration::from_secs(args.seconds),
         args.rate,
