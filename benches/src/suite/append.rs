@@ -19,6 +19,7 @@ use corduroy_client::{Client, ReadOptions};
 use load::{Load, LoadResult, Schedule};
 use serde::Serialize;
 use std::{
+    fmt,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -27,7 +28,7 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-const TOPIC: &str = "bench";
+pub(super) const TOPIC: &str = "bench";
 /// Load before the measurement, until connections, caches and CPU frequency are stable.
 const WARM_UP: Duration = Duration::from_secs(2);
 /// Maximum size of a batch that nodes accept.
@@ -72,6 +73,16 @@ pub(super) struct Args {
     pub(super) data_args: DataArgs,
 }
 
+/// The load on [`TOPIC`]: one producer for each partition. The fields have the meaning of the flags.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Producers {
+    pub(super) partitions: u32,
+    pub(super) record_bytes: u32,
+    pub(super) batch: u32,
+    pub(super) in_flight: u32,
+    pub(super) seconds: u64,
+}
+
 /// The result of `append`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -101,7 +112,7 @@ pub(super) struct AppendReport {
 /// Compares the number of stored records with the number of acknowledged ones, over the whole run.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct StoredCheck {
+pub(super) struct StoredCheck {
     acknowledged: u64,
     /// Records with an unknown outcome.
     unknown: u64,
@@ -111,7 +122,9 @@ struct StoredCheck {
 }
 
 pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<AppendReport, Failure> {
-    let request = u64::from(args.batch) * (u64::from(args.record_bytes) + 12);
+    let Args { partitions, record_bytes, batch, in_flight, seconds, .. } = *args;
+    let producers = Producers { partitions, record_bytes, batch, in_flight, seconds };
+    let request = producers.batch_bytes();
     if request > MAX_BATCH_BYTES {
         return Err(Failure::usage(format!(
             "a batch has {request} bytes, the maximum is {MAX_BATCH_BYTES}: reduce --batch or --record-bytes"
@@ -123,21 +136,18 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
     if args.idle_partitions > 0 {
         idle::create_partitions(cluster, args.idle_partitions).await?;
     }
-    // Large enough for all batches in flight, so that the limit of the client does not slow down the load.
-    let window = (request as usize + (64 << 10)).saturating_mul(args.in_flight as usize + 1);
-    let client = cluster.client(window).await?;
-    eprintln!("appending for {WARM_UP:?} of warm-up and {} s", args.seconds);
+    let client = producers.connect(cluster).await?;
     let pids = cluster.pids();
     let mut meter = CountMeter::new(cluster, &args.count_args)?;
     meter.start().await;
     let before = CpuClock::read(&pids);
     let result = tokio::select! {
-        result = load(args, &client, kafka_ports) => result?,
+        result = produce(&producers, &client, kafka_ports) => result?,
         failure = cluster.node_failure() => return Err(failure),
     };
     let cpu_seconds = before.zip(CpuClock::read(&pids)).map(|(before, after)| after.since(before));
     let counts = meter.finish(result.acknowledged / u64::from(args.batch)).await;
-    let stored = count_stored(&client, args.partitions).await?;
+    let verified = StoredCheck::read(&client, args.partitions, &result).await?;
     let seconds = args.seconds as f64;
     let bytes = result.measured as f64 * f64::from(args.record_bytes);
     Ok(AppendReport {
@@ -156,17 +166,29 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
         cpu_seconds,
         cpu_micros_per_record: cpu_seconds.map(|cpu| rounded(cpu.total() * 1e6 / result.acknowledged.max(1) as f64)),
         counts,
-        verified: StoredCheck {
-            acknowledged: result.acknowledged,
-            unknown: result.unknown,
-            refused: result.refused,
-            stored,
-        },
+        verified,
     })
 }
 
+impl Producers {
+    fn batch_bytes(&self) -> u64 {
+        u64::from(self.batch) * (u64::from(self.record_bytes) + 12)
+    }
+
+    /// Connects a client with room for all batches in flight, so that its limit does not slow down the load.
+    pub(super) async fn connect(&self, cluster: &Cluster) -> Result<Client, Failure> {
+        let window = (self.batch_bytes() as usize + (64 << 10)).saturating_mul(self.in_flight as usize + 1);
+        cluster.client(window).await
+    }
+}
+
 /// Runs all producers until the time is over and everything is answered.
-async fn load(args: &Args, client: &Client, kafka_ports: Option<Vec<String>>) -> Result<LoadResult, Failure> {
+pub(super) async fn produce(
+    args: &Producers,
+    client: &Client,
+    kafka_ports: Option<Vec<String>>,
+) -> Result<LoadResult, Failure> {
+    eprintln!("appending for {WARM_UP:?} of warm-up and {} s", args.seconds);
     let begin = Instant::now() + WARM_UP;
     let schedule = Schedule { begin, end: begin + Duration::from_secs(args.seconds) };
     let progress = Arc::new(AtomicU64::new(0));
@@ -228,19 +250,40 @@ impl ProgressPrinter {
     }
 }
 
-/// Returns the number of records in the topic.
-async fn count_stored(client: &Client, partitions: u32) -> Result<u64, Failure> {
-    let mut sum = 0;
-    for partition in 0..partitions {
-        sum += client.offsets(TOPIC, partition, &ReadOptions::default()).await?.end;
-    }
-    Ok(sum)
-}
-
 impl StoredCheck {
+    /// Counts the records in the topic.
+    pub(super) async fn read(client: &Client, partitions: u32, result: &LoadResult) -> Result<Self, Failure> {
+        let mut stored = 0;
+        for partition in 0..partitions {
+            stored += client.offsets(TOPIC, partition, &ReadOptions::default()).await?.end;
+        }
+        Ok(StoredCheck { acknowledged: result.acknowledged, unknown: result.unknown, refused: result.refused, stored })
+    }
+
     /// Whether all acknowledged records are stored, and no others except those with an unknown outcome.
     fn is_consistent(&self) -> bool {
         (self.acknowledged..=self.acknowledged + self.unknown).contains(&self.stored)
+    }
+
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        if self.is_consistent() {
+            return Ok(());
+        }
+        let StoredCheck { acknowledged, unknown, stored, .. } = self;
+        Err(Failure::refused(format!(
+            "{acknowledged} records were acknowledged and {unknown} have an unknown outcome, but {stored} are stored"
+        )))
+    }
+}
+
+impl fmt::Display for StoredCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let StoredCheck { acknowledged, unknown, refused, stored } = self;
+        let verdict = if self.is_consistent() { "none lost or duplicated" } else { "INCONSISTENT" };
+        write!(
+            f,
+            "{acknowledged} records acknowledged, {unknown} of unknown outcome, {refused} refused; {stored} stored: {verdict}"
+        )
     }
 }
 
@@ -255,7 +298,7 @@ impl Report for AppendReport {
              partition\n\
              \x20 {} records/s, {} MB/s, synced by a majority ({} records in {} s)\n\
              \x20 latency: {}{cpu}{counts}\n\
-             \x20 verified: {} records acknowledged, {} of unknown outcome, {} refused; {} stored: {}",
+             \x20 verified: {verified}",
             self.nodes,
             self.replication,
             self.partitions,
@@ -267,21 +310,10 @@ impl Report for AppendReport {
             self.records,
             self.seconds,
             self.ack.text(),
-            verified.acknowledged,
-            verified.unknown,
-            verified.refused,
-            verified.stored,
-            if verified.is_consistent() { "none lost or duplicated" } else { "INCONSISTENT" },
         )
     }
 
     fn check(&self) -> Result<(), Failure> {
-        let StoredCheck { acknowledged, unknown, stored, .. } = self.verified;
-        if self.verified.is_consistent() {
-            return Ok(());
-        }
-        Err(Failure::refused(format!(
-            "{acknowledged} records were acknowledged and {unknown} have an unknown outcome, but {stored} are stored"
-        )))
+        self.verified.check()
     }
 }

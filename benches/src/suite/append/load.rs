@@ -32,14 +32,14 @@ pub(super) struct Load {
 
 /// Numbers of records by outcome, and latencies.
 #[derive(Debug)]
-pub(super) struct LoadResult {
-    pub(super) acknowledged: u64,
+pub(in crate::suite) struct LoadResult {
+    pub(in crate::suite) acknowledged: u64,
     /// Records that were acknowledged during the measurement.
-    pub(super) measured: u64,
+    pub(in crate::suite) measured: u64,
     pub(super) unknown: u64,
     pub(super) refused: u64,
     /// Latency of each batch that was acknowledged during the measurement.
-    pub(super) latencies: Latencies,
+    pub(in crate::suite) latencies: Latencies,
 }
 
 impl Default for LoadResult {
