@@ -139,7 +139,7 @@ fn checkout_benchmark_conserves_money_and_stock() {
     }
 }
 
-/// Seven of them run only at night.
+/// Eight of them run only at night.
 #[test]
 fn every_other_benchmark_prints_its_measurements() {
     let latency = bench(&["latency", "--seconds", "1", "--rate", "100"]);
@@ -177,6 +177,14 @@ fn every_other_benchmark_prints_its_measurements() {
     assert_eq!(idle["partitions"], 2, "{idle}");
     let shares = bench(&["shares", "--nodes", "1", "--load", "large-appends", "--seconds", "0.1"]);
     assert_eq!(shares["rows"][0]["load"], "large-appends", "{shares}");
+    // A test creates no cgroups.
+    let scale =
+        bench(&["scale", "--nodes", "4,3", "--uncapped", "--seconds", "1", "--in-flight", "2", "--callers", "2"]);
+    for (number, partitions) in [(0, 16), (1, 4)] {
+        let rows = &scale["workloads"][number]["rows"];
+        assert_eq!((&rows[0]["nodes"], &rows[1]["partitions"]), (&3.into(), &partitions.into()), "{scale}");
+        assert!(rows[0]["ratio"] == 1.0 && rows[1]["capacity"].as_f64() > Some(0.0), "{scale}");
+    }
 }
 
 /// The process ids of nodes with a data directory below this one, by their command lines.

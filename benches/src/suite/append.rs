@@ -110,7 +110,7 @@ pub(super) struct AppendReport {
 }
 
 /// Compares the number of stored records with the number of acknowledged ones, over the whole run.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct StoredCheck {
     acknowledged: u64,

@@ -18,10 +18,10 @@ pub(super) struct CpuClock {
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct CpuSeconds {
-    client: f64,
+    pub(super) client: f64,
     pub(super) nodes: f64,
     /// All other processes, and work of the kernel that it does not attribute to a process.
-    others: f64,
+    pub(super) others: f64,
 }
 
 /// CPU time per operation, in milliseconds.

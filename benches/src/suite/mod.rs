@@ -36,6 +36,7 @@ mod restart;
 
 mod growth;
 mod idle;
+mod scale;
 
 mod timeline;
 
@@ -79,6 +80,7 @@ Examples:
   corduroy-bench commands                             the smallest service, over HTTP and in process
   corduroy-bench checkout                             checkouts in the demo shop, over HTTP
   corduroy-bench shares --load commits                what the load of one name costs another one
+  corduroy-bench scale                                3, 6 and 9 nodes, each with the same share of a core
 
 The temporary directory is created in the current one. Use --data to measure another disk. Results from a tmpfs are \
 meaningless, because a sync costs nothing there."
@@ -103,6 +105,7 @@ enum Bench {
     Members(members::Args),
     Growth(growth::Args),
     Idle(idle::Args),
+    Scale(scale::Args),
     Commands(commands::Args),
     Checkout(checkout::Args),
     Shares(shares::Args),
@@ -187,6 +190,9 @@ fn run(args: Args) -> Result<(), Failure> {
         Bench::Idle(args) => measure("idle", &args.data_args.clone(), format, async |runner| {
             runner.with_cluster(args.nodes, async |cluster| idle::measure(&args, cluster).await).await
         }),
+        Bench::Scale(args) => {
+            measure("scale", &args.data_args.clone(), format, async |runner| scale::measure(&args, runner).await)
+        }
         Bench::Figures(args) => figures::command::run(&args).map_err(|error| Failure::refused(format!("{error:#}"))),
         Bench::Plot(args) => plot::command::run(&args).map_err(|error| Failure::refused(format!("{error:#}"))),
     }

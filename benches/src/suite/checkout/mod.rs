@@ -30,7 +30,7 @@ use std::time::Duration;
 /// Pause between two measurements, until the cluster has processed the remaining events of the last checkouts.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Number of orders to create for each second of the closed loop. More than the cluster can check out.
-const MAX_CHECKOUTS_PER_SECOND: f64 = 12_000.0;
+pub(super) const MAX_CHECKOUTS_PER_SECOND: f64 = 12_000.0;
 
 /// Measure checkouts: latency at fixed rates, throughput, and failover.
 #[derive(Debug, Clone, clap::Args)]
