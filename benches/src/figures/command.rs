@@ -10,7 +10,7 @@ use std::{
 /// Update the benchmark results in README.md and benches/README.md.
 ///
 /// Runs the benchmarks with this build, which should have the profile `dist`, and writes charts and tables. Takes about half an hour and 12 GB of disk. The machine
-/// should be otherwise idle. Results are saved in benches/results.
+/// should be otherwise idle, and `scale` needs root for its cap. Results are saved in benches/results.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Run only these benchmarks, named like the files in benches/results. The others keep their saved results.
@@ -48,9 +48,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     for figure in figures::FIGURES {
         saved.extend(figure.load(&results)?);
     }
-    for result in saved.iter().filter(|result| result.figure.name == "partition") {
-        let run: plot::Run = serde_json::from_value(result.saved["result"].clone())?;
-        plot::write(&run, &results, "partition")?;
+    for result in saved.iter().filter(|result| plot::Chart::NAMES.contains(&result.figure.name)) {
+        let chart: plot::Chart = serde_json::from_value(result.saved["result"].clone())?;
+        plot::write(&chart, &results, result.figure.name)?;
     }
     figures::write_tables(repository, &saved)?;
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));

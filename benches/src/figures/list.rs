@@ -187,6 +187,13 @@ pub const FIGURES: &[Figure] = &[
         summarize: growth,
     },
     Figure {
+        name: "scale",
+        description: "3, 6, 9 nodes, relative to 3 nodes",
+        arguments: "scale",
+        on_front_page: false,
+        summarize: scale,
+    },
+    Figure {
         name: "partition",
         description: "throughput under faults, see the chart",
         arguments: "partition",
@@ -315,6 +322,20 @@ fn growth(result: &Value) -> Option<String> {
     Some(format!("{resident} MB; {percent} %; {} records/s{failed}", column("recordsPerSecond")?))
 }
 
+fn scale(result: &Value) -> Option<String> {
+    let workload = |series: &Value| {
+        let ratios = series["rows"].as_array()?.iter().map(|row| number(&row["ratio"]).map(short));
+        Some(format!("{} {}", series["workload"].as_str()?, ratios.collect::<Option<Vec<_>>>()?.join(", ")))
+    };
+    let workloads = result["workloads"].as_array()?.iter().map(workload).collect::<Option<Vec<_>>>()?;
+
+    let method = match number(&result["coresPerNode"]) {
+        Some(cores) => format!("each node has {:.1} % of a core", cores * 100.0),
+        None => "no cap: by the CPU time of the busiest node".to_owned(),
+    };
+    Some(format!("{} ({method})", workloads.join("; ")))
+}
+
 fn partition(result: &Value) -> Option<String> {
     let scenarios = result["scenarios"].as_array()?;
     let sum = |of: fn(&Value) -> &Value| scenarios.iter().map(|one| number(of(one))).sum::<Option<f64>>();
@@ -341,6 +362,16 @@ mod tests {
             [2_694_123.0, 328_456.0, 4_321.0, 345.0, 12.34, 0.3456].map(short),
             ["2.69 M", "328 k", "4.3 k", "345", "12.3", "0.35"]
         );
+    }
+
+    #[test]
+    fn ratios_of_clusters_are_shown_with_their_method() {
+        let workloads = json!([{ "workload": "appends", "rows": [{ "ratio": 1.0 }, { "ratio": 2.5 }] }]);
+        let capped = scale(&json!({ "coresPerNode": 0.15, "workloads": workloads }));
+        let uncapped = scale(&json!({ "coresPerNode": null, "workloads": workloads }));
+
+        assert_eq!(capped.as_deref(), Some("appends 1.00, 2.50 (each node has 15.0 % of a core)"));
+        assert_eq!(uncapped.as_deref(), Some("appends 1.00, 2.50 (no cap: by the CPU time of the busiest node)"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   FIGURES ─▶ corduroy-bench ... --format json ─▶ benches/results/NAME.json ─▶ tables in README.md and benches/README.md
-//!                                                         └── partition.json ─▶ charts
+//!                                                         └── partition.json, scale.json ─▶ charts
 //! ```
 //!
 //! **Invariant**: tables contain only values from saved results, and each row names its command.
