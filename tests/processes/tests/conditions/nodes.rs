@@ -1,5 +1,5 @@
 //! Conditions of nodes, of their links and of their settings.
-use super::{TIMED_COUNTER, expect, start_counters};
+use super::{TIMED_COUNTER, expect, pages, start_counters};
 use crate::harness::{
     AssertExit as _, AssertNode as _, CORDUROY, Cluster, NodeProcess, SlowLink, TOPIC, Tracer, free_ports,
 };
@@ -112,6 +112,26 @@ async fn wrong_address_of_a_peer_breaks_the_link() {
     restart_with(node, &[]);
 
     broken_link.appears(&cluster, "nodes 1 and 3 is broken: their traffic goes through node 2").await;
+}
+
+/// The other consoles get no report from that node, while `status` gets one at its admin port.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in .ci/nightly"]
+async fn closed_peer_port_is_a_broken_link_on_every_console() {
+    let mut cluster = start_counters("");
+    let broken_link = expect(&cluster, Condition::BrokenLink).await;
+
+    let elsewhere = format!("127.0.0.1:{}", free_ports().peer);
+    restart_with(cluster.node(3), &[("CORDUROY_LISTEN_PEER", &elsewhere)]);
+    broken_link.appears(&cluster, "nodes 1 and 3 is broken: they do not reach each other").await;
+
+    let names_only_the_link =
+        |page: &String| page.contains(r#"id="broken-link""#) && !page.contains(r#"id="node-down""#);
+    let agree = async || match pages(&cluster, "/_corduroy/console").filter(names_only_the_link).count() {
+        3 => Ok(()),
+        count => Err(format!("{count} of them")),
+    };
+    cluster.wait_until("three consoles that name the link", agree).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,7 @@
 //! The one list of all that can be wrong with a cluster.
 //!
 //! To add a condition: declare it here, detect it in `problems.rs` or `warnings.rs`, and give it a rule in
-//! `deploy/monitoring/alerts.yaml`. The tests do not compile until they cause it, and fail until it has its rule.
+//! `deploy/monitoring/alerts.yaml`. The tests fail until it has its rule, and until `tests/processes/tests/conditions` causes it.
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

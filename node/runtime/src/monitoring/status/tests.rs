@@ -1,4 +1,4 @@
-//! Causes each condition in the raw reports of three nodes, and looks for it in the text, the JSON, the exit code, the metric and
+//! Puts each condition into the raw reports of three nodes, and looks for it in the text, the JSON, the exit code, the metric and
 //! the alert rules. The tests of the console use the same reports.
 use super::*;
 use corduroy_client::DiskView;
