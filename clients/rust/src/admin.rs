@@ -84,6 +84,23 @@ impl AdminNodes {
     }
 }
 
+/// What the nodes have replied to a request for their status.
+#[derive(Default)]
+struct Replies {
+    answers: Vec<v1::NodeStatusResponse>,
+    /// Each with the address of its node.
+    errors: Vec<(String, Error)>,
+}
+
+impl Replies {
+    /// The error at an address, if a node has sent it.
+    fn refusal_at(&self, address: &str) -> Option<String> {
+        let (_, error) = self.errors.iter().find(|(asked, _)| asked == address)?;
+        let is_answer = error.is_denied() || matches!(error, Error::Unavailable(_) | Error::Busy { .. });
+        is_answer.then(|| error.to_string())
+    }
+}
+
 /// Waits for the answer of one node.
 async fn answer_of<T>(
     address: &str,
@@ -152,6 +169,8 @@ pub struct NodeView {
     pub kafka: String,
     /// Process id. `None` if the node does not answer.
     pub pid: Option<u32>,
+    /// The error with which the node has answered instead of its status, as when it cannot check tokens. So it runs, but has no `pid`.
+    pub refusal: Option<String>,
     /// Whether the node reports that it is ready for traffic. `false` if it does not answer.
     pub ready: bool,
     /// The failing readiness checks, as `name: detail`.
@@ -328,20 +347,24 @@ impl Admin {
     /// ```
     pub async fn cluster(&self) -> Result<ClusterStatus, Error> {
         let known = &self.nodes.endpoints();
-        let (mut answers, errors) = self.ask_all(known).await;
-        if answers.is_empty() {
-            return Err(summarize_errors(&errors));
+        let mut replies = Replies::default();
+        self.ask_all(known, &mut replies).await;
+        if replies.answers.is_empty() {
+            return Err(summarize_errors(&Vec::from_iter(replies.errors.into_iter().map(|(_, error)| error))));
         }
 
         // The answers name the other nodes.
-        let mut others: Vec<String> = answers.iter().flat_map(|a| &a.nodes).map(|n| n.admin.clone()).collect();
+        let mut others: Vec<String> = replies.answers.iter().flat_map(|a| &a.nodes).map(|n| n.admin.clone()).collect();
         others.sort();
         others.dedup();
         others.retain(|address| !address.is_empty() && !known.contains(address));
-        let (other_answers, _) = self.ask_all(&others).await;
-        answers.extend(other_answers);
+        self.ask_all(&others, &mut replies).await;
 
-        Ok(merge(&answers))
+        let mut cluster = merge(&replies.answers);
+        for node in cluster.nodes.iter_mut().filter(|node| node.pid.is_none()) {
+            node.refusal = replies.refusal_at(&node.admin);
+        }
+        Ok(cluster)
     }
 
     /// Returns the status of one node. Like the other hidden methods, it is for the command line and returns messages of the protocol.
@@ -504,11 +527,14 @@ impl Admin {
     }
 
     /// Returns the status of the nodes that answer, and the errors of the others.
-    async fn ask_all(&self, addresses: &[String]) -> (Vec<v1::NodeStatusResponse>, Vec<Error>) {
+    async fn ask_all(&self, addresses: &[String], replies: &mut Replies) {
         let asked = addresses.iter().map(|address| self.node_status(address));
-        let (answers, errors): (Vec<_>, Vec<_>) =
-            futures::future::join_all(asked).await.into_iter().partition(Result::is_ok);
-        (answers.into_iter().filter_map(Result::ok).collect(), errors.into_iter().filter_map(Result::err).collect())
+        for (address, reply) in addresses.iter().zip(futures::future::join_all(asked).await) {
+            match reply {
+                Ok(answer) => replies.answers.push(answer),
+                Err(error) => replies.errors.push((address.clone(), error)),
+            }
+        }
     }
 
     /// Calls one node after the other. Retries by the rules of [`retry`] until the deadline.

@@ -467,7 +467,12 @@ pub(crate) fn backup_state(run: &v1::BackupRun) -> &'static str {
 
 impl Diagnostics {
     /// `now`: in microseconds since 1970.
-    pub(crate) fn merge(cluster: &ClusterStatus, answers: Vec<v1::NodeDiagnostics>, now: u64) -> Self {
+    pub(crate) fn merge(
+        cluster: &ClusterStatus,
+        answers: Vec<v1::NodeDiagnostics>,
+        failures: BTreeMap<u64, String>,
+        now: u64,
+    ) -> Self {
         let is_silent = |node: &u64| answers.iter().all(|answer| answer.node != *node);
         let leaderless = cluster.partitions.iter().filter(|partition| partition.leader.as_ref().is_none_or(is_silent));
         let mut all = Diagnostics {
@@ -475,7 +480,8 @@ impl Diagnostics {
             leaderless: leaderless.map(|partition| format!("{}/{}", partition.topic, partition.partition)).collect(),
             nodes: answers.iter().map(NodeState::from).collect(),
             backlogs: merge_backlogs(&answers),
-            broken_links: merge_broken_links(&answers),
+            broken_links: merge_broken_links(&answers, &failures),
+            failures,
             stuck_inputs: answers.iter().flat_map(|answer| answer.stuck_inputs.clone()).collect(),
             stuck_threads: answers
                 .iter()
@@ -536,9 +542,10 @@ fn stopped_services(answer: &v1::NodeDiagnostics) -> impl Iterator<Item = Stoppe
 }
 
 /// One report of each broken link. Usually both of its ends report a *detour*: they reach each other through a third node.
-fn merge_broken_links(answers: &[v1::NodeDiagnostics]) -> Vec<BrokenLink> {
+fn merge_broken_links(answers: &[v1::NodeDiagnostics], failures: &BTreeMap<u64, String>) -> Vec<BrokenLink> {
     let heard = answers.iter().flat_map(|answer| &answer.state).flat_map(|state| state.heard.iter().copied());
-    let running = BTreeSet::from_iter(answers.iter().map(|answer| answer.node).chain(heard));
+    let running =
+        BTreeSet::from_iter(answers.iter().map(|answer| answer.node).chain(heard).chain(failures.keys().copied()));
 
     let mut links = BTreeMap::new();
     for answer in answers {

@@ -268,17 +268,13 @@ impl ClusterReport {
         let Answers { statuses, diagnostics, mut failures } = answers;
 
         // A missing answer may be a fault of the way that it takes. Without this, the verdict would depend on who asks.
-        let silent = Vec::from_iter(cluster.nodes.iter().filter(|node| node.pid.is_none()).map(|node| node.id));
-        for node in silent {
-            let hears = |answer: &&NodeDiagnostics| answer.state.iter().any(|state| state.heard.contains(&node));
-            if let Some(witness) = diagnostics.iter().find(hears) {
-                let why = format!("its answer does not arrive, although node {} gets messages from it", witness.node);
-                failures.insert(node, why);
-                count_as_running(&mut cluster, node);
-            }
-        }
+        let silent = cluster.nodes.iter().filter(|node| node.pid.is_none());
+        let unchecked =
+            BTreeMap::from_iter(silent.filter_map(|node| Some((node.id, sign_of_life(node, &diagnostics)?))));
+        unchecked.keys().for_each(|node| count_as_running(&mut cluster, *node));
+        failures.extend(unchecked);
 
-        let diagnostics = Diagnostics { failures, ..Diagnostics::merge(&cluster, diagnostics, now) };
+        let diagnostics = Diagnostics::merge(&cluster, diagnostics, failures, now);
         let clocks = statuses.iter().filter_map(|status| Some((status.node, status.clock?))).collect();
         let views = statuses.into_iter().map(|status| (status.node, status.views)).collect();
         let mut report = ClusterReport { cluster, views, clocks, diagnostics };
@@ -314,7 +310,7 @@ impl ClusterReport {
         &self.diagnostics.health
     }
 
-    /// Whether a node has answered, or another one hears it.
+    /// Whether a node has answered, if only with an error, or another one hears it.
     fn runs(&self, node: u64) -> bool {
         self.diagnostics.failures.contains_key(&node)
             || self.cluster.nodes.iter().any(|view| view.id == node && view.pid.is_some())
@@ -337,6 +333,14 @@ impl ClusterReport {
         let views = self.views_of(node.id).iter().map(to_view).collect();
         Node { member: node.into(), version: &node.version, zone: &node.zone, voter: node.is_voter, clock, views }
     }
+}
+
+/// Why a node that runs has sent no status. `None`: nothing shows that it runs.
+fn sign_of_life(node: &NodeView, others: &[NodeDiagnostics]) -> Option<String> {
+    let hears = |other: &&NodeDiagnostics| other.state.iter().any(|state| state.heard.contains(&node.id));
+    let witness = others.iter().find(hears).map(|other| other.node);
+    let is_lost = |witness| format!("its answer does not arrive, although node {witness} gets messages from it");
+    node.refusal.clone().or_else(|| witness.map(is_lost))
 }
 
 /// Lets a node that has not answered lead the partitions in which others follow it, and run its services.

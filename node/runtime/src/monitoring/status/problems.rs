@@ -206,7 +206,7 @@ fn report_data_directory(NodeState { node, directory_problem, .. }: &NodeState) 
 
 fn report_failed_diagnostics(node: u64, error: &str) -> Finding {
     let text = format!("node {node} runs, but cannot be checked: {error}");
-    let advice = "try again, and read its log. Commands ask at its admin port, and the console at its peer port: check that the port is \
-                  open, that large packets pass (MTU), and that it accepts these credentials";
+    let advice = "try again, and read its log. A node that is cut off accepts only `--cluster-key`. Commands ask at its admin port, \
+                  and the console at its peer port: check that the port is open, and that large packets pass (MTU)";
     Finding::new(Condition::NoDiagnostics, text, advice).on(node)
 }

@@ -376,6 +376,17 @@ fn node_whose_report_is_lost_is_not_called_down() {
 }
 
 #[test]
+fn node_that_is_cut_off_and_refuses_a_token_is_not_called_down() {
+    let Reports(answers) = Reports::with(Condition::NodeDown);
+    let mut cluster = ClusterStatus::from_answers(&answers.statuses);
+    cluster.nodes[2].refusal = Some("this node cannot check credentials now".into());
+
+    let report = ClusterReport::new(cluster, answers, NOW);
+    assert_eq!(conditions(&report), [Condition::NoDiagnostics, Condition::BrokenLink, Condition::BrokenLink]);
+    assert!(report.health().conditions[0].text.ends_with("cannot check credentials now"));
+}
+
+#[test]
 fn failed_handshake_is_named_whether_or_not_the_node_answers() {
     let refuse = |seen: &mut NodeDiagnostics| {
         for state in seen.state.iter_mut().filter(|_| seen.node != 3) {

@@ -24,7 +24,7 @@ async fn diagnostics(cluster: &SimServices) -> Diagnostics {
         };
         answers.push(cluster.on(node, diagnose).await.expect("the node runs"));
     }
-    Diagnostics::merge(&ClusterStatus::default(), answers, 0)
+    Diagnostics::merge(&ClusterStatus::default(), answers, Default::default(), 0)
 }
 
 /// Each consumer with its lag, by name.
