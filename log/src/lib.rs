@@ -135,4 +135,5 @@ pub use self::{
         CommandWriter, CommittedEntry, Machine, MachineFactory, MachineImage, ScratchTables, Table, TableImage,
         WriteOutcome,
     },
+    peer::Reach,
 };

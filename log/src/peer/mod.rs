@@ -42,6 +42,7 @@ pub(crate) use link::{PeerError, ReplicaRequestError, connect};
 pub(crate) use outbox::{Outbox, append_size};
 pub(crate) use peers::Peers;
 pub(crate) use quiet::{decode_groups, encode_groups};
+pub use route_choice::Reach;
 pub(crate) use router::{Router, TunnelError};
 pub(crate) use session::AppendStream;
 

@@ -24,6 +24,35 @@ const SLOW_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// it waits in more queues on both nodes.
 const PATIENCE_ROUND_TRIPS: u32 = 8;
 const MAX_PATIENCE: Duration = Duration::from_secs(10);
+/// A peer sends a clock reading once a second. It counts as heard until it has missed two.
+const HEARD_FOR: Duration = Duration::from_millis(2500);
+/// A peer that is heard, and answers no ping for this long, is not just busy.
+const UNREACHED_AFTER: Duration = Duration::from_secs(3);
+
+/// How well a node is in touch with a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reach {
+    /// The peer answers, or did so until a moment ago.
+    Answers,
+    /// Small messages of the peer arrive, but it answers no pings. Its peer port is blocked, or large packets are lost.
+    OnlyHeard,
+    /// Nothing arrives from the peer.
+    Silent,
+}
+
+impl Reach {
+    /// Takes the times since the last answer to a ping, and since the last clock reading on a connection that is still open.
+    pub(super) fn of_silent_route(silence: Duration, clock_age: Option<Duration>) -> Self {
+        // The last reading of a process that hangs is as old as its last answer.
+        let is_heard = clock_age.is_some_and(|age| age < HEARD_FOR && age + SILENCE < silence);
+        match is_heard {
+            false => Reach::Silent,
+            true if silence < UNREACHED_AFTER => Reach::Answers,
+            true => Reach::OnlyHeard,
+        }
+    }
+}
 
 /// The path that all connections to one peer take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -178,6 +207,19 @@ mod tests {
         }
         assert!(state.choose(Route::Direct, *now));
         (*now - began).as_secs()
+    }
+
+    #[test]
+    fn peer_is_heard_only_if_its_messages_go_on_after_its_answers() {
+        let reach = |silence, age: Option<u64>| {
+            Reach::of_silent_route(Duration::from_millis(silence), age.map(Duration::from_millis))
+        };
+
+        assert_eq!(reach(1100, Some(1000)), Reach::Silent, "it is paused");
+        assert_eq!(reach(1100, Some(100)), Reach::Answers, "it may be busy");
+        assert_eq!(reach(9000, Some(900)), Reach::OnlyHeard);
+        assert_eq!(reach(9000, Some(3000)), Reach::Silent);
+        assert_eq!(reach(9000, None), Reach::Silent);
     }
 
     #[test]

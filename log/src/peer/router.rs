@@ -17,7 +17,7 @@
 //! **Invariant**: a detour has at most [`MAX_RELAYS`] nodes in between. They connect only to members, and pass on only the bytes of a tunnel.
 use super::{
     link::{first_message, handshake_packet},
-    route_choice::{Route, RouteState, Search},
+    route_choice::{Reach, Route, RouteState, Search},
 };
 use crate::{
     address::NodeAddress,
@@ -87,6 +87,8 @@ struct Peer {
     address: NodeAddress,
     state: RouteState,
     last_answer: Answer,
+    /// When that arrived, or else when the pings began.
+    last_answer_at: Duration,
     /// Dropping this ends the connections on the current route.
     connections: Lifetime,
     /// Dropping this ends the task that pings it.
@@ -157,6 +159,7 @@ impl Router {
             address: address.clone(),
             state: RouteState::default(),
             last_answer: Answer::default(),
+            last_answer_at: self.now(),
             connections: Lifetime::default(),
             watcher: Lifetime::default(),
         };
@@ -181,6 +184,16 @@ impl Router {
     /// Whether a peer has answered a recent ping, on any route.
     pub(crate) fn answers(&self, to: NodeId) -> bool {
         self.peers().get(&to).is_some_and(|peer| peer.state.answers(self.now()))
+    }
+
+    /// How well this node is in touch with a peer. `clock_age`: see [`Reach::of_silent_route`].
+    pub(crate) fn reach(&self, to: NodeId, clock_age: Option<Duration>) -> Reach {
+        let now = self.now();
+        match self.peers().get(&to) {
+            Some(peer) if peer.state.answers(now) => Reach::Answers,
+            Some(peer) => Reach::of_silent_route(now.saturating_sub(peer.last_answer_at), clock_age),
+            None => Reach::Silent,
+        }
     }
 
     /// Whether the connections to a peer are missing only because its route has just changed.
@@ -531,6 +544,7 @@ impl Watcher {
         self.with_peer(|peer, now| {
             peer.state.record_answer(now, answer.round_trip);
             peer.last_answer = answer;
+            peer.last_answer_at = now;
         });
 
         let may_return = self.search() == Search::Direct && was_searching != Search::All;

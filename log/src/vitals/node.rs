@@ -28,8 +28,6 @@ use std::{
 /// How long the writes of a node count as overdue after a late write, or after its entries reached no majority. A slow
 /// disk has fast moments; if the node reported each of them, it would gain and lose leadership at random.
 const OVERDUE_FOR: Duration = Duration::from_secs(5);
-/// A peer sends its clock reading once a second. It counts as heard until it has missed two.
-const HEARD_FOR: Duration = Duration::from_millis(2500);
 
 /// The state of this node's disk and clock, and what the peers reported of theirs.
 pub(crate) struct Vitals {
@@ -192,10 +190,9 @@ impl Vitals {
         self.others().entry(peer).and_modify(|other| other.heard_at = None);
     }
 
-    /// The peers whose clock readings arrive.
-    pub(crate) fn heard_peers(&self) -> Vec<NodeId> {
-        let is_heard = |other: &PeerState| other.heard_at.is_some_and(|at| at.elapsed() < HEARD_FOR);
-        self.others().iter().filter(|(_, other)| is_heard(other)).map(|(node, _)| *node).collect()
+    /// The time since the last clock reading of a peer. `None`: it has no connection to this node.
+    pub(crate) fn clock_age(&self, peer: NodeId) -> Option<Duration> {
+        self.others().get(&peer)?.heard_at.map(|at| at.elapsed())
     }
 
     /// Marks this node as stopping, so that no peer transfers leadership to it. `false`: it was marked before.

@@ -38,7 +38,7 @@ use crate::{
     telemetry::catalog::COMMAND_SECONDS,
 };
 use corduroy_log::{
-    LimitUsage, Log, Partition, PartitionId, Refusals, RetentionDelay,
+    LimitUsage, Log, Partition, PartitionId, Reach, Refusals, RetentionDelay,
     telemetry::{Latency, catalog::PEER_ROUND_TRIP_SECONDS},
 };
 use corduroy_proto::v1;
@@ -135,16 +135,20 @@ impl Observations {
         let mut errors = lock(&self.errors);
         errors.retain(|_, at| uptime < *at + ERROR_MEMORY);
 
+        let peers = Vec::from_iter(log.nodes().into_iter().map(|node| node.id).filter(|node| *node != log.node()));
+        let disconnected = log.disconnected_peers();
+        let is_unreached = |peer: &u64| disconnected.contains_key(peer) || log.reach(*peer) == Reach::OnlyHeard;
+
         let damage = log.damage();
         let ProcessState { directory_problem, open_files, inodes, memory } = lock(&self.process).clone();
         v1::NodeState {
             uptime: micros(uptime),
             is_development: self.is_development,
-            disconnected: log.disconnected_peers().into_keys().collect(),
+            disconnected: peers.iter().copied().filter(is_unreached).collect(),
             failed_handshakes: Vec::from_iter(
                 log.failed_handshakes().into_iter().map(|(peer, error)| v1::FailedHandshake { peer, error }),
             ),
-            heard: log.heard_peers(),
+            heard: peers.iter().copied().filter(|peer| log.reach(*peer) != Reach::Silent).collect(),
             key_fingerprint: lock(&self.key_fingerprint).clone(),
             unplaced_replicas: registry.unplaced_replicas(log),
             stalled_replicas: log.stalled_replicas(),
