@@ -27,8 +27,9 @@ use std::{
 
 /// A name runs this far into debt before it pauses. Timers are too coarse for shorter pauses.
 const SLACK: Duration = Duration::from_millis(10);
-/// The shortest pause after a backlog. The work of a name goes on for a while after its last answer, so shorter ones would help little.
-const MIN_PAUSE: Duration = Duration::from_millis(50);
+/// The shortest pause after a backlog. The work of a name goes on after its last answer, and other nodes learn of a pause up to a
+/// [`REPORT_INTERVAL`] later. So shorter ones would help little.
+const MIN_PAUSE: Duration = Duration::from_millis(150);
 /// The longest one. It is well below the timeouts of writes.
 pub(super) const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// How often a node reports its backlogs.

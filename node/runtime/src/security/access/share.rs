@@ -33,7 +33,7 @@ use std::{
     cell::Cell,
     collections::HashMap,
     future::poll_fn,
-    mem::take,
+    mem::replace,
     pin::pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -127,6 +127,25 @@ struct Usage {
     interval_began: Instant,
     /// The end of the last interval in which it has taken [`BUSY_SHARE`].
     busy_at: Option<Instant>,
+}
+
+impl Usage {
+    /// Adds time that has just been spent. Once the name has taken [`BUSY_SHARE`] of a [`REPORT_INTERVAL`], returns how long that took.
+    fn add_to_interval(&mut self, spent: Duration, now: Instant, threads: usize) -> Option<Duration> {
+        // An interval must not begin before a pause, which would hide the work that follows it.
+        if now - spent >= self.interval_began + REPORT_INTERVAL {
+            self.interval_began = now - spent;
+            self.spent = Duration::ZERO;
+        }
+
+        self.spent += spent;
+        if self.spent < REPORT_INTERVAL.mul_f64(BUSY_SHARE * threads as f64) {
+            return None;
+        }
+
+        self.spent = Duration::ZERO;
+        Some(now.saturating_duration_since(replace(&mut self.interval_began, now)))
+    }
 }
 
 /// Tells whether several clients use a node. It needs no lock, because each turn asks it.
@@ -343,14 +362,9 @@ impl Share {
             usage.debt.add(now - spent, spent.div_f64(PROCESSOR_SHARE * self.0.threads as f64));
         }
 
-        usage.spent += spent;
-        let interval = now.saturating_duration_since(usage.interval_began);
-        if interval >= REPORT_INTERVAL {
-            usage.interval_began = now;
-            if take(&mut usage.spent) >= interval.mul_f64(BUSY_SHARE * self.0.threads as f64) {
-                usage.busy_at = Some(now);
-                self.0.pacer.note_busy(self.0.name_hash, interval, now);
-            }
+        if let Some(lasted) = usage.add_to_interval(spent, now, self.0.threads) {
+            usage.busy_at = Some(now);
+            self.0.pacer.note_busy(self.0.name_hash, lasted, now);
         }
     }
 

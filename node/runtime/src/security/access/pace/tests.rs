@@ -137,11 +137,11 @@ fn write_that_hangs_is_charged_only_for_the_time_of_the_backlog() {
     let mut writers = Writers::default();
 
     let hanging = Vec::from_iter((0..10).map(|_| writers.begin(1, Lane::Append, 100, at(0))));
-    let heavy = writers.begin(2, Lane::Append, MIB, at(320));
+    let heavy = writers.begin(2, Lane::Append, MIB, at(280));
     writers.finish(heavy, at(400));
     hanging.into_iter().for_each(|flight| writers.finish(flight, at(400)));
 
-    assert_eq!(writers.pause(2, at(400)), (80 * MILLISECOND).mul_f64(PAUSE_FACTOR));
+    assert_eq!(writers.pause(2, at(400)), (120 * MILLISECOND).mul_f64(PAUSE_FACTOR));
 }
 
 #[test]
