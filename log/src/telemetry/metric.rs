@@ -1,6 +1,12 @@
 //! Declarations of metrics, and the recorder that gets their values.
 use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata};
-use std::{fmt, sync::Arc};
+use std::{
+    collections::HashMap,
+    fmt,
+    hash::BuildHasher as _,
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
 
 static METADATA: Metadata<'static> = Metadata::new("corduroy", Level::INFO, None);
 
@@ -49,22 +55,48 @@ macro_rules! declare_metrics {
 
 /// Where metrics go. The default is the global recorder of the crate `metrics`; without one they are dropped.
 #[derive(Clone, Default)]
-pub struct Recorder(Option<Arc<dyn metrics::Recorder + Send + Sync>>);
+pub struct Recorder {
+    own: Option<Arc<dyn metrics::Recorder + Send + Sync>>,
+    counters: Arc<Series<Counter>>,
+    histograms: Arc<Series<Histogram>>,
+}
+
+/// Handles that were registered before, by a hash of their metric and labels. To register one again takes a dozen allocations.
+struct Series<H>(RwLock<HashMap<u64, H>>);
+
+impl<H> Default for Series<H> {
+    fn default() -> Self {
+        Series(RwLock::default())
+    }
+}
+
+impl<H> Series<H> {
+    fn update(&self, metric: &Metric, labels: &[&str], register: impl FnOnce() -> H, update: impl FnOnce(&H)) {
+        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let hash = known.hasher().hash_one((metric.name, labels));
+        if let Some(handle) = known.get(&hash) {
+            return update(handle);
+        }
+
+        drop(known);
+        update(self.0.write().unwrap_or_else(PoisonError::into_inner).entry(hash).or_insert_with(register));
+    }
+}
 
 impl fmt::Debug for Recorder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "Recorder(own)" } else { "Recorder(global)" })
+        f.write_str(if self.own.is_some() { "Recorder(own)" } else { "Recorder(global)" })
     }
 }
 
 impl Recorder {
     /// Sends metrics to this recorder instead of the global one, as several nodes in one process need.
     pub fn new(recorder: Arc<dyn metrics::Recorder + Send + Sync>) -> Self {
-        Recorder(Some(recorder))
+        Recorder { own: Some(recorder), ..Recorder::default() }
     }
 
     fn with<T>(&self, work: impl FnOnce(&dyn metrics::Recorder) -> T) -> T {
-        match &self.0 {
+        match &self.own {
             Some(own) => work(&**own),
             None => metrics::with_recorder(work),
         }
@@ -98,6 +130,18 @@ impl Recorder {
     #[doc(hidden)]
     pub fn histogram(&self, metric: &Metric, labels: &[&str]) -> Histogram {
         self.with(|recorder| recorder.register_histogram(&metric.key(MetricKind::Histogram, labels), &METADATA))
+    }
+
+    /// Adds one to a counter, for something that happens in each request. The labels must have few values: their handles are kept.
+    #[doc(hidden)]
+    pub fn count(&self, metric: &Metric, labels: &[&str]) {
+        self.counters.update(metric, labels, || self.counter(metric, labels), |counter| counter.increment(1));
+    }
+
+    /// As [`Recorder::count`], for a histogram.
+    #[doc(hidden)]
+    pub fn observe(&self, metric: &Metric, labels: &[&str], time: Duration) {
+        self.histograms.update(metric, labels, || self.histogram(metric, labels), |histogram| histogram.record(time));
     }
 }
 

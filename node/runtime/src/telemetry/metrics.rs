@@ -62,15 +62,15 @@ impl Metrics {
 
     /// `method` and `route` must come from fixed lists: a client could make up any number of them.
     pub(crate) fn answered_http(&self, method: &str, route: &str, status: http::StatusCode, since: Instant) {
-        self.recorder.counter(&HTTP_REQUESTS, &[method, route, status.as_str()]).increment(1);
-        self.recorder.histogram(&HTTP_REQUEST_SECONDS, &[method, route]).record(since.elapsed());
+        self.recorder.count(&HTTP_REQUESTS, &[method, route, status.as_str()]);
+        self.recorder.observe(&HTTP_REQUEST_SECONDS, &[method, route], since.elapsed());
         self.refused_sign_ins.increment((status == http::StatusCode::UNAUTHORIZED).into());
     }
 
     /// As [`Metrics::answered_http`].
     pub(crate) fn answered_grpc(&self, method: &str, code: tonic::Code, since: Instant) {
-        self.recorder.counter(&GRPC_CALLS, &[method, &format!("{code:?}")]).increment(1);
-        self.recorder.histogram(&GRPC_CALL_SECONDS, &[method]).record(since.elapsed());
+        self.recorder.count(&GRPC_CALLS, &[method, &format!("{code:?}")]);
+        self.recorder.observe(&GRPC_CALL_SECONDS, &[method], since.elapsed());
         self.refused_sign_ins.increment((code == tonic::Code::Unauthenticated).into());
     }
 

@@ -320,7 +320,7 @@ impl Services {
             Err(CommandError::NoService(_)) => return answer,
         };
         if let Ok(log) = self.log() {
-            log.recorder().counter(&COMMANDS, &[service, outcome]).increment(1);
+            log.recorder().count(&COMMANDS, &[service, outcome]);
             log.timer(&COMMAND_SECONDS, service).record(began.elapsed());
         }
 
