@@ -6,7 +6,6 @@
 use crate::runtime::Position;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use prost::Message;
-use std::collections::BTreeMap;
 
 /// Name of the HTTP header and gRPC metadata key that carries the token.
 pub const HEADER: &str = "corduroy-session";
@@ -18,15 +17,16 @@ const MAX_TEXT: usize = 8 * 1024;
 /// Topics with longer names are ignored: no service has such a name.
 const MAX_TOPIC: usize = 64;
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 struct Token {
+    /// In a [`Session`] they are sorted by topic and partition, and each partition has one.
     #[prost(message, repeated, tag = "1")]
     positions: Vec<Position>,
 }
 
 /// The content of a session token: for each partition, the offset after the last event that the client has seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Session(BTreeMap<(String, u32), u64>);
+pub struct Session(Token);
 
 impl Session {
     /// Adds the positions of a token. Ignores a token that cannot be read.
@@ -42,50 +42,49 @@ impl Session {
     /// Adds positions. For each partition, the larger offset is kept.
     pub fn observe(&mut self, positions: &[Position]) {
         for position in positions.iter().filter(|position| position.topic.len() <= MAX_TOPIC) {
-            let key = (position.topic.clone(), position.partition);
-            if self.0.len() >= MAX_POSITIONS && !self.0.contains_key(&key) {
-                continue;
+            match self.search(&position.topic, position.partition) {
+                Ok(index) => {
+                    let known = &mut self.0.positions[index];
+                    known.offset = known.offset.max(position.offset);
+                }
+                Err(index) if self.0.positions.len() < MAX_POSITIONS => {
+                    self.0.positions.insert(index, position.clone())
+                }
+                Err(_) => {}
             }
-            let offset = self.0.entry(key).or_default();
-            *offset = position.offset.max(*offset);
         }
+    }
+
+    /// The index of the position of a partition, or else the index that it would get.
+    fn search(&self, topic: &str, partition: u32) -> Result<usize, usize> {
+        self.0.positions.binary_search_by_key(&(topic, partition), |known| (&known.topic, known.partition))
     }
 
     /// Combines two sessions. For each partition, the larger offset is kept.
     pub fn merged(mut self, other: &Session) -> Self {
-        self.observe(&other.positions());
+        self.observe(&other.0.positions);
         self
     }
 
     /// The applied offset that a read of a partition must wait for, if the client has seen the partition.
     pub fn offset(&self, topic: &str, partition: u32) -> Option<u64> {
-        self.0.get(&(topic.to_owned(), partition)).copied()
+        self.search(topic, partition).ok().map(|index| self.0.positions[index].offset)
     }
 
     /// The positions in these topics.
     pub fn of_topics(&self, topics: &[&str]) -> Vec<Position> {
-        self.positions().into_iter().filter(|position| topics.contains(&position.topic.as_str())).collect()
+        self.0.positions.iter().filter(|position| topics.contains(&position.topic.as_str())).cloned().collect()
     }
 
     /// A readable list of the positions: `topic/partition:offset, ...`.
     pub fn describe(&self) -> String {
-        let positions = self.0.iter().map(|((topic, partition), offset)| format!("{topic}/{partition}:{offset}"));
-        positions.collect::<Vec<_>>().join(", ")
-    }
-
-    fn positions(&self) -> Vec<Position> {
-        let positions = self.0.iter().map(|((topic, partition), offset)| Position {
-            topic: topic.clone(),
-            partition: *partition,
-            offset: *offset,
-        });
-        positions.collect()
+        let describe = |Position { topic, partition, offset }: &Position| format!("{topic}/{partition}:{offset}");
+        Vec::from_iter(self.0.positions.iter().map(describe)).join(", ")
     }
 
     /// The encoded token. `None` if there are no positions.
     pub fn token(&self) -> Option<String> {
-        let encoded = || Token { positions: self.positions() }.encode_to_vec();
-        (!self.0.is_empty()).then(|| URL_SAFE_NO_PAD.encode(encoded()))
+        (!self.0.positions.is_empty()).then(|| URL_SAFE_NO_PAD.encode(self.0.encode_to_vec()))
     }
 }
 
@@ -142,7 +141,7 @@ mod tests {
         let names: Vec<String> = (0..500).map(|number| format!("{number:0>60}")).collect();
         let positions: Vec<_> = names.iter().map(|name| (name.as_str(), 1, u64::MAX)).collect();
         let original = session(&positions);
-        assert_eq!(original.0.len(), MAX_POSITIONS);
+        assert_eq!(original.0.positions.len(), MAX_POSITIONS);
         assert!(original.token().expect("the session is not empty").len() <= MAX_TEXT);
         assert_eq!(round_trip(&original), original);
         assert_eq!(session(&[(&"x".repeat(65), 0, 1)]), Session::default());
