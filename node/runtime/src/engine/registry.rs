@@ -442,7 +442,7 @@ impl Registry {
     /// Both numbers of partitions, if this node declares another one for a service than its topic has.
     pub(crate) fn partition_mismatch(&self, log: &Log, service: &str) -> Option<PartitionMismatch> {
         let declared = self.host(service)?.partitions;
-        let actual = log.topic(service)?.partitions.len() as u32;
+        let actual = log.partition_count(service)?;
         (declared != actual).then(|| PartitionMismatch { service: service.into(), declared, actual })
     }
 

@@ -98,7 +98,7 @@ impl Groups {
     }
 
     async fn may_have_cursor(&self, name: &str, topic: &str, consistency: Consistency) -> bool {
-        let count = self.log.topic(topic).map_or(0, |topic| topic.partitions.len() as u32);
+        let count = self.log.partition_count(topic).unwrap_or(0);
         let lookups = stream::iter(0..count).map(|partition| self.log.cursor(topic, partition, name, consistency));
         lookups.buffer_unordered(CONCURRENT_CALLS).any(|found| ready(!matches!(found, Ok(None)))).await
     }

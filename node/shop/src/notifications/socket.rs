@@ -144,7 +144,7 @@ async fn open_stream(
 
     let topic = if filter.customer.is_some() { "account" } else { "order" };
     orders.require(Right::Read(topic))?;
-    let count = log.topic(topic).map_or(0, |found| u32::try_from(found.partitions.len()).unwrap_or(u32::MAX));
+    let count = log.partition_count(topic).unwrap_or(0);
     if count == 0 {
         return Err(
             Problem::new(ProblemKind::NO_QUORUM, format!("topic {topic} does not exist")).with("partition", topic)

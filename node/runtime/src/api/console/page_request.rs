@@ -190,7 +190,7 @@ impl PageRequest {
     /// Whether a partition of a topic has no leader, or this node reaches no majority of its replicas.
     fn lacks_quorum(&self, topic: &str) -> bool {
         let Ok(log) = self.console.services.log() else { return false };
-        let count = log.topic(topic).map_or(0, |topic| topic.partitions.len() as u32);
+        let count = log.partition_count(topic).unwrap_or(0);
         let away = log.disconnected_peers();
 
         (0..count).filter_map(|partition| log.leadership(topic, partition).ok()).any(|known| {

@@ -66,7 +66,7 @@ impl Services {
 
     /// Number of partitions of a service. `None`: the service has no topic yet, or does not exist.
     pub fn partitions(&self, service: &str) -> Option<u32> {
-        self.registry.log().ok()?.topic(service).map(|topic| topic.partitions.len() as u32)
+        self.registry.log().ok()?.partition_count(service)
     }
 
     /// Whether it is certain that no node has or had this service.
