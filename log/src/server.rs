@@ -604,7 +604,8 @@ async fn answer(serving: Arc<ServerContext>, peer: NodeId, request: PeerRequest,
             let refused = String::from("this node's clock is far from its peers' clocks");
             peer_response::Body::Transfer(pb::LeaderTransferred { accepted: false, refused })
         }
-        Some(body) => handle_request(&serving.hosted, partition, body).await,
+        // Boxed, so that the task of each forwarded command does not take the kilobytes that this future needs.
+        Some(body) => Box::pin(handle_request(&serving.hosted, partition, body)).await,
         None => peer_response::Body::Unavailable("unknown kind of request: the caller may run a newer build".into()),
     };
 

@@ -23,6 +23,7 @@ use super::{
     table::{self, RouteTable},
 };
 use crate::{
+    api::entrance::MAX_WAIT,
     security::access::Principal,
     telemetry::trace::{self, Traced},
 };
@@ -32,12 +33,12 @@ use axum::{
     extract::{DefaultBodyLimit, OriginalUri, Request},
     http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header, request::Parts},
     response::{IntoResponse as _, Response},
-    routing::{self, MethodRouter},
 };
+use corduroy_log::{LogError, world::real::ClientConnection};
 use futures::{FutureExt as _, future::BoxFuture};
 use http_body_util::BodyExt as _;
-use std::{mem, sync::Arc, time::Instant};
-use tower::ServiceExt as _;
+use std::{convert::Infallible, mem, sync::Arc, time::Instant};
+use tower::{ServiceExt as _, service_fn, util::ServiceFn};
 
 /// Response header with the id of the node that answered.
 pub(crate) const NODE: HeaderName = HeaderName::from_static("corduroy-node");
@@ -69,10 +70,10 @@ pub(crate) fn router(table: RouteTable, state: &Arc<HandlerState>, listener: Lis
         let with_lenient_path = Vec::from_iter(endpoints.iter().filter(|it| it.declared.has_lenient_path).cloned());
         match &place {
             Place::Path(path) if !with_lenient_path.is_empty() => {
-                lenient = lenient.route(path, resource(place.clone(), with_lenient_path).into_service());
-                exact = exact.route(path, resource(place.clone(), endpoints).into_service());
+                lenient = lenient.route_service(path, resource(place.clone(), with_lenient_path).into_service());
+                exact = exact.route_service(path, resource(place.clone(), endpoints).into_service());
             }
-            Place::Path(path) => exact = exact.route(path, resource(place.clone(), endpoints).into_service()),
+            Place::Path(path) => exact = exact.route_service(path, resource(place.clone(), endpoints).into_service()),
             Place::Mount(path) => exact = exact.nest_service(path, resource(place.clone(), endpoints).into_service()),
             Place::Fallback => fallback = resource(place, endpoints),
         }
@@ -122,8 +123,11 @@ impl Resource {
         Arc::new(Resource { place, endpoints, state: state.clone(), listener })
     }
 
-    fn into_service(self: Arc<Self>) -> MethodRouter {
-        routing::any(move |request: Request| self.serve(request).boxed()).with_state(())
+    /// Not a handler of axum, which would put three more boxes around each request.
+    fn into_service(
+        self: Arc<Self>,
+    ) -> ServiceFn<impl Fn(Request) -> BoxFuture<'static, Result<Response, Infallible>> + Clone> {
+        service_fn(move |request: Request| self.clone().serve(request).map(Ok).boxed())
     }
 
     fn is_built_in(&self) -> bool {
@@ -186,6 +190,10 @@ impl Resource {
     /// Finds the endpoint of a request, and its principal.
     fn answer(&self, request: Request) -> BoxFuture<'_, Response> {
         Box::pin(async move {
+            if is_delayed(&request) {
+                return refuse_delayed(request.uri().path());
+            }
+
             let shared = &self.state.shared;
             let endpoint = self.endpoint(request.method());
             let declared = &endpoint.unwrap_or(&self.endpoints[0]).declared;
@@ -347,6 +355,21 @@ impl Resource {
 
 fn refuse(problem: Problem, path: &str) -> Response {
     problem.with_request(path, None).into_response()
+}
+
+/// Whether a change under `/_corduroy/` has waited too long behind other requests of its connection. Its sender may have timed out
+/// and sent newer changes to another node, which this one could undo.
+fn is_delayed(request: &Request) -> bool {
+    let is_change = !request.method().is_safe() && request.uri().path().starts_with("/_corduroy/");
+    let has_waited = |connection: &ClientConnection| connection.last_read().elapsed() > MAX_WAIT;
+    is_change && request.extensions().get().is_some_and(has_waited)
+}
+
+/// Also closes the connection: further requests may have waited in the socket, and their age cannot be measured.
+fn refuse_delayed(path: &str) -> Response {
+    let why =
+        "this request has waited behind others of its connection, so it may be older than later ones: send it again";
+    ([(header::CONNECTION, "close")], refuse(LogError::Unavailable(why.into()).into(), path)).into_response()
 }
 
 /// Passes a request to the layers and the handler of an endpoint.

@@ -72,18 +72,8 @@ pub use self::{
     routes::Routes,
 };
 
-use crate::{
-    api::{entrance::MAX_WAIT, shared::Shared},
-    telemetry::trace,
-};
-use axum::{
-    Router,
-    extract::Request,
-    http::{HeaderName, header},
-    middleware,
-    response::{IntoResponse, Response},
-};
-use corduroy_log::{LogError, world::real::ClientConnection};
+use crate::{api::shared::Shared, telemetry::trace};
+use axum::{Router, http::HeaderName, middleware};
 use corduroy_tls::Protocol;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -111,26 +101,8 @@ pub(crate) async fn serve(listener: TcpListener, shared: Shared, router: Router)
         Some(_) => router.layer(middleware::from_fn(access::count_anonymous)),
         None => router,
     };
-    let router = router.layer(middleware::from_fn(refuse_delayed));
 
     server::serve(listener, router, HEADER_TIMEOUT, async move { shared.stopping().await }).await;
-}
-
-/// Refuses a change under `/_corduroy/` that has waited too long behind other requests of its connection. Its sender may have
-/// timed out and sent newer changes to another node, which this one could undo. Also closes the connection: further requests may
-/// have waited in the socket, and their age cannot be measured.
-async fn refuse_delayed(request: Request, next: middleware::Next) -> Response {
-    let path = request.uri().path();
-    let is_change = !request.method().is_safe() && path.starts_with("/_corduroy/");
-    let has_waited = |connection: &ClientConnection| connection.last_read().elapsed() > MAX_WAIT;
-    if !(is_change && request.extensions().get().is_some_and(has_waited)) {
-        return next.run(request).await;
-    }
-
-    let why =
-        "this request has waited behind others of its connection, so it may be older than later ones: send it again";
-    let problem = Problem::from(LogError::Unavailable(why.into())).with_request(path, None);
-    ([(header::CONNECTION, "close")], problem).into_response()
 }
 
 /// Escapes a text for HTML.
