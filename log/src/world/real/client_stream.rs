@@ -10,12 +10,15 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
+    task::coop::poll_proceed,
     time::{Sleep, sleep},
 };
 
 /// Bytes with which every HTTP/2 connection begins. A gRPC server would wait for them for ever. After that, its pings
 /// detect silent clients.
 const HTTP2_PREFACE: usize = 24;
+/// Bytes that count as one operation in tokio's cooperative scheduling. So a task yields after about 128 KiB.
+const BYTES_PER_BUDGET_UNIT: usize = 1 << 10;
 
 /// A connection of a [`ClientListener`](super::ClientListener). It counts towards the limits until it is dropped.
 #[derive(Debug)]
@@ -70,7 +73,9 @@ impl AsyncRead for ClientStream {
 
         let before = buffer.filled().len();
         if let Poll::Ready(result) = Pin::new(&mut self.stream).poll_read(cx, buffer) {
-            self.missing = self.missing.saturating_sub(buffer.filled().len() - before);
+            let bytes = buffer.filled().len() - before;
+            spend_budget(bytes, cx);
+            self.missing = self.missing.saturating_sub(bytes);
             self.pause = None;
             self.connection.note_read();
             return Poll::Ready(result);
@@ -81,6 +86,15 @@ impl AsyncRead for ClientStream {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         Poll::Pending
+    }
+}
+
+/// Makes a task yield sooner if its reads are large. tokio lets it read 128 times, and megabytes of empty frames take a tenth of a second
+/// to parse.
+fn spend_budget(bytes: usize, cx: &mut Context<'_>) {
+    for _ in 0..bytes / BYTES_PER_BUDGET_UNIT {
+        let Poll::Ready(unit) = poll_proceed(cx) else { return };
+        unit.made_progress();
     }
 }
 
@@ -107,5 +121,26 @@ impl AsyncWrite for ClientStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+
+    #[tokio::test]
+    async fn flood_is_read_in_small_parts_between_other_tasks() {
+        const FLOOD: usize = 1 << 20;
+        let (mut client, server) = duplex(FLOOD);
+        client.write_all(&vec![0; FLOOD]).await.expect("there is room");
+        let mut stream =
+            ClientStream::new(Box::new(server), ClientConnection::default(), Protocol::Grpc, Duration::from_secs(60));
+
+        let mut buffer = [0; 16 << 10];
+        let reads = std::iter::from_fn(|| stream.read(&mut buffer).now_or_never()?.ok());
+        let before_yield: usize = reads.sum();
+        assert!((1..=FLOOD / 4).contains(&before_yield), "{before_yield}");
     }
 }
