@@ -328,7 +328,7 @@ mod tests {
 
             let encode = |number: u8| {
                 // As if encoding had taken this long.
-                eve.charge(Duration::from_secs(60));
+                eve.add_usage(Duration::from_secs(60), Instant::now());
                 number
             };
 

@@ -29,6 +29,7 @@ use corduroy_log::{
     world::real::{ClientConnection, Meter},
 };
 use futures::{FutureExt as _, future::BoxFuture};
+use rustix::time::{ClockId, clock_gettime};
 use std::{
     cell::Cell,
     collections::HashMap,
@@ -72,12 +73,16 @@ const BUSY_SHARE: f64 = PROCESSOR_SHARE / 2.0;
 /// A thread notices new requests only after dozens of turns. So after a turn of this length, a name leaves half of the threads free
 /// for [`ALONE_AFTER`], even if it is alone.
 const LONG_TURN: Duration = Duration::from_millis(10);
+/// Shorter work is taken to have had the processor all the time. The exact time costs a system call.
+const MAY_BE_PREEMPTED: Duration = Duration::from_micros(500);
 
 thread_local! {
     /// Whether this thread runs in a turn. A handler can call a router of its node, and must not wait for its own turn then.
     static IS_IN_TURN: Cell<bool> = const { Cell::new(false) };
     /// All time of this thread that was charged to a name.
     static CHARGED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// The processor time of this thread up to which [`processor_time`] has accounted for it.
+    static ACCOUNTED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 /// What the clients of a node share.
@@ -345,14 +350,16 @@ impl Share {
         self.0.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds processor time that was spent for this name outside a turn. Within a turn it does nothing: the turn is measured.
-    pub(crate) fn charge(&self, spent: Duration) {
+    /// Adds the time for which this thread has just worked for this name, outside a turn. Within a turn it does nothing: the turn is
+    /// measured.
+    pub(crate) fn charge(&self, elapsed: Duration) {
         if self.0.turns.is_some() && !IS_IN_TURN.get() {
-            self.add_usage(spent, Instant::now());
+            self.add_usage(processor_time(elapsed), Instant::now());
         }
     }
 
-    fn add_usage(&self, spent: Duration, now: Instant) {
+    /// Adds processor time that has just been spent.
+    pub(crate) fn add_usage(&self, spent: Duration, now: Instant) {
         CHARGED.set(CHARGED.get() + spent);
         let mut usage = self.usage();
         if spent >= LONG_TURN {
@@ -413,10 +420,13 @@ impl Share {
                 None => None,
             };
 
-            let began = Instant::now();
-            let result = spawn_blocking(work).await;
-            share.charge(began.elapsed());
-            result
+            spawn_blocking(move || {
+                let began = Instant::now();
+                let result = work();
+                share.charge(began.elapsed());
+                result
+            })
+            .await
         });
         task.await?
     }
@@ -432,6 +442,18 @@ impl Meter for Share {
         self.0.activity.note(self.0.name_hash, Instant::now());
         Share::charge(self, spent);
     }
+}
+
+/// The processor time of work that this thread has just ended. It leaves out the time in which other threads had the processor.
+/// Otherwise a light client would seem heavy beside a flood, and get no help against it.
+fn processor_time(elapsed: Duration) -> Duration {
+    if elapsed < MAY_BE_PREEMPTED {
+        ACCOUNTED.set(ACCOUNTED.get() + elapsed);
+        return elapsed;
+    }
+
+    let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("it is not negative");
+    elapsed.min(used.saturating_sub(ACCOUNTED.replace(used)))
 }
 
 /// Runs the task of a client, and passes the time of its polls to `charge`, without the part that was charged already.
@@ -487,7 +509,7 @@ impl Turns {
         let _turn = Turn::begin(permit);
         let polled = poll(cx);
         let now = Instant::now();
-        self.share.add_usage(now - began, now);
+        self.share.add_usage(processor_time(now - began), now);
         polled
     }
 }
@@ -610,11 +632,20 @@ mod tests {
         shares.activity.last.store(xxh3_64(b"eve"), Ordering::Relaxed);
 
         let meter = connection.meter().expect("one name uses it");
-        meter.charge(Duration::from_secs(60));
+        shares.of("eve").add_usage(Duration::from_secs(60), Instant::now());
         assert_eq!(meter.read_pause(), ALONE_AFTER);
 
         shares.of("ada").sign_in(&connection).expect("it is signed in");
         assert!(connection.meter().is_none());
+    }
+
+    #[test]
+    fn time_without_the_processor_is_not_charged() {
+        let wait = Duration::from_millis(100);
+        processor_time(wait);
+
+        std::thread::sleep(wait);
+        assert!(processor_time(wait) < wait / 2);
     }
 
     #[test]
