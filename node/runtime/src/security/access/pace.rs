@@ -41,9 +41,9 @@ const BACKLOG: usize = 16 * MIN_WRITE_LOAD;
 /// The load of a name that keeps the threads of a node busy. A writer of large batches is still heavier.
 const BUSY_LOAD: usize = 4 * BACKLOG;
 /// A write is late after this many times its usual latency.
-const LATE: f64 = 1.2;
+const LATE: f64 = 1.4;
 /// A late write has also waited for a thread before its queue and after it, which nobody measures. So its delay counts this many times.
-const DELAY_FACTOR: u32 = 2;
+const DELAY_FACTOR: u32 = 4;
 /// A pause lasts this many times the delay. It is more than once, because a write takes time before its queue and after its answer, too.
 const PAUSE_FACTOR: f64 = 1.4;
 
@@ -327,7 +327,10 @@ impl Backlog {
 
     /// Charges for a write of another name that was late from `late_since` until now.
     fn charge(&mut self, late_since: Instant, now: Instant) {
+        // What has lasted before this write, and is still unpaid, has delayed nobody. It is neither a debt nor a credit.
         self.count_here(now);
+        self.unpaid = self.unpaid.min(now.saturating_duration_since(late_since) + 2 * REPORT_INTERVAL);
+
         let delay = now.saturating_duration_since(late_since.max(self.charged_until)) * DELAY_FACTOR;
         if !delay.is_zero() {
             self.charged_until = now;

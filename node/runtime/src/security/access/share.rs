@@ -69,7 +69,7 @@ const ALONE_AFTER: Duration = Duration::from_millis(250);
 /// the kernel is not measured.
 const PROCESSOR_SHARE: f64 = 0.4;
 /// A name that takes this part of the processor time has a [backlog](super::pace).
-const BUSY_SHARE: f64 = PROCESSOR_SHARE / 2.0;
+const BUSY_SHARE: f64 = 0.125;
 /// A thread notices new requests only after dozens of turns. So after a turn of this length, a name leaves half of the threads free
 /// for [`ALONE_AFTER`], even if it is alone.
 const LONG_TURN: Duration = Duration::from_millis(10);

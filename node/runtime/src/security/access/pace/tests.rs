@@ -145,6 +145,20 @@ fn write_that_hangs_is_charged_only_for_the_time_of_the_backlog() {
 }
 
 #[test]
+fn name_earns_no_credit_while_it_delays_nobody() {
+    let began = Instant::now();
+    let at = |millis| began + MILLISECOND * millis;
+    let mut writers = Writers::default();
+    writers.begin(2, Lane::Append, MIB, at(0));
+
+    for millis in (5000..=5600).step_by(60) {
+        let light = writers.begin(1, Lane::Append, 100, at(millis));
+        writers.finish(light, at(millis + 10));
+    }
+    assert!(!writers.pause(2, at(5610)).is_zero());
+}
+
+#[test]
 fn name_that_computes_at_another_node_pauses_if_a_write_is_late() {
     for is_late in [true, false] {
         let mut now = Instant::now();
