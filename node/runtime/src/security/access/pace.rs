@@ -38,8 +38,10 @@ pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 const MIN_WRITE_LOAD: usize = 4 << 10;
 /// A name with this many bytes of load has a *backlog*.
 const BACKLOG: usize = 16 * MIN_WRITE_LOAD;
+/// The load of a write that shares its log entry with no other one of its name. It takes a round of Raft, so two are a backlog.
+pub(super) const ROUND_LOAD: usize = BACKLOG / 2;
 /// The load of a name that keeps the threads of a node busy. A writer of large batches is still heavier.
-const BUSY_LOAD: usize = 4 * BACKLOG;
+const BUSY_LOAD: usize = 5 * BACKLOG;
 /// A write is late after this many times its usual latency.
 const LATE: f64 = 1.4;
 /// A late write has also waited for a thread before its queue and after it, which nobody measures. So its delay counts this many times.

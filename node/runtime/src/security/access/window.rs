@@ -9,7 +9,7 @@
 //! once by cancelling its request, because the write would stay in its queue.
 use super::{
     Share,
-    pace::Lane,
+    pace::{Lane, ROUND_LOAD},
     pacer::{PacedWrite, Pacer},
 };
 use corduroy_log::{Ack, AppendOptions, Limits, LogError, NewRecord, Partition, Scope};
@@ -121,11 +121,15 @@ impl Windows {
         let bytes = write.bytes + WRITE_BYTES;
         let most = write.kind.most_in_flight();
         let permits = async {
-            let partition = take(self.of_partition(write), self.sizes.partition, bytes, most).await;
+            let window = self.of_partition(write);
+            let is_first = window.available_permits() == self.sizes.partition;
+            let load = if is_first { bytes.max(ROUND_LOAD) } else { bytes };
+
+            let partition = take(window, self.sizes.partition, bytes, most).await;
             let node =
                 take(self.of_node[write.kind.lane() as usize].clone(), self.sizes.node, bytes, NODE_FACTOR * most)
                     .await;
-            let paced = self.pacer.begin(self.name_hash, write.kind.lane(), bytes).await;
+            let paced = self.pacer.begin(self.name_hash, write.kind.lane(), load).await;
             Permits { _paced: paced, _partition: partition, _node: node, _owner: owner.clone() }
         };
 
@@ -295,19 +299,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn writer_pauses_after_it_has_delayed_a_lighter_one() {
-        let shares = shares();
-        let enter = async |name, bytes| shares.of(name).enter(write(WriteKind::Append, 0, bytes), LONG).await;
-        let delay = Duration::from_millis(100);
+    async fn writer_of_much_or_to_several_partitions_pauses_after_a_delay() {
+        for (partitions, bytes, must_pause) in [([0, 0], MIB, true), ([0, 1], 1, true), ([0, 0], 1, false)] {
+            let shares = shares();
+            let enter = async |name, partition, bytes| {
+                shares.of(name).enter(write(WriteKind::Append, partition, bytes), LONG).await.expect("there is room")
+            };
 
-        let places = [enter("eve", MIB).await, enter("ada", 1).await];
-        sleep(delay).await;
-        let answered = Instant::now();
-        drop(places);
+            let [first, second] = partitions;
+            let places =
+                [enter("eve", first, bytes).await, enter("eve", second, bytes).await, enter("ada", 0, 1).await];
+            sleep(Duration::from_millis(300)).await;
+            drop(places);
 
-        enter("ada", 1).now_or_never().expect("she does not wait").expect("her window is empty");
-        enter("eve", 1).await.expect("her window is empty");
-        assert!(answered.elapsed() > delay / 2);
+            assert!(enter("ada", 0, 1).now_or_never().is_some());
+            assert_eq!(enter("eve", 0, 1).now_or_never().is_none(), must_pause, "{partitions:?}, {bytes} bytes");
+        }
     }
 
     #[tokio::test]
