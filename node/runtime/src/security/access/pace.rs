@@ -3,7 +3,7 @@
 //! A limit on what is in progress is not enough. One batch of 4 MiB, sent again and again, is always ahead of a client that sends
 //! one small append at a time. That client gets its throughput back only if the other one rests.
 //!
-//! A *backlog* is a large load of one name: writes or linearizable reads in flight, or a large part of the processor time.
+//! A *backlog* is a large load of one name: writes or reads in flight, or a large part of the processor time.
 //!
 //! All replicas write the records of a name, so it delays the clients of other nodes, too. Each node decides for its own clients:
 //!
@@ -79,6 +79,9 @@ pub(super) enum Lane {
     Command,
     /// The wait of a linearizable read for a majority. It is paced like a small write.
     Read,
+    /// The read of a page of records. It is load, because threads that nobody measures read the disk. It is never late, because pages
+    /// differ in size.
+    Page,
 }
 
 /// A write that has no answer yet.
@@ -105,7 +108,7 @@ struct Writer {
     load: usize,
     /// For each lane, its latency when no heavier name delays it. Zero until it is known, so a name that
     /// arrives beside a flood gets a pause in which to measure it.
-    usual: [Duration; 4],
+    usual: [Duration; 5],
 }
 
 /// The backlog of one name, at this node or at others.
@@ -173,7 +176,7 @@ impl Writers {
 
         let late_since = began + usual.mul_f64(LATE);
         let mut is_undisturbed = true;
-        for backlog in self.backlogs.values_mut() {
+        for backlog in self.backlogs.values_mut().filter(|_| lane != Lane::Page) {
             if backlog.peak >= 2 * own_load && backlog.end(now) > began {
                 backlog.charge(late_since, now);
                 is_undisturbed = false;

@@ -21,7 +21,8 @@
 //! stop the other clients with its name.
 use super::{
     NotSignedIn, Pacer, Quota, QuotaPermit,
-    pace::{Debt, Lane, MAX_PAUSE, REPORT_INTERVAL},
+    pace::{Debt, Lane, MAX_PAUSE, REPORT_INTERVAL, ROUND_LOAD},
+    pacer::PacedWrite,
     window::{WindowSizes, Windows, Write, WritePermit},
 };
 use corduroy_log::{
@@ -193,6 +194,7 @@ impl Activity {
 /// The permission to run one read or query. Free again when this is dropped.
 #[derive(Debug)]
 pub struct Slot {
+    _paced: Option<PacedWrite>,
     _permit: OwnedSemaphorePermit,
     _share: Share,
 }
@@ -314,17 +316,22 @@ impl Share {
 
     /// Waits until the name may read a page of records. The records must exist already.
     pub async fn read_slot(&self) -> Slot {
-        Slot { _permit: acquire(self.0.reads.clone()).await, _share: self.clone() }
+        let _permit = acquire(self.0.reads.clone()).await;
+        let _paced = match self.0.turns {
+            Some(_) => Some(self.0.pacer.begin(self.0.name_hash, Lane::Page, ROUND_LOAD).await),
+            None => None,
+        };
+        Slot { _paced, _permit, _share: self.clone() }
     }
 
     /// Waits until the name may run a query, such as a list or a search. The query may take a [`Share::read_slot`], too.
     pub(crate) async fn query_slot(&self) -> Slot {
-        Slot { _permit: acquire(self.0.queries.clone()).await, _share: self.clone() }
+        Slot { _paced: None, _permit: acquire(self.0.queries.clone()).await, _share: self.clone() }
     }
 
     /// Waits until the name may search whole logs. A node runs only a few searches, so each name has one at most in their queue.
     pub(crate) async fn search_slot(&self) -> Slot {
-        Slot { _permit: acquire(self.0.searches.clone()).await, _share: self.clone() }
+        Slot { _paced: None, _permit: acquire(self.0.searches.clone()).await, _share: self.clone() }
     }
 
     /// Runs a future, and takes a turn for each poll of it. So it counts only while it computes, and not while it waits.
@@ -637,6 +644,17 @@ mod tests {
 
         shares.of("ada").sign_in(&connection).expect("it is signed in");
         assert!(connection.meter().is_none());
+    }
+
+    #[tokio::test]
+    async fn reader_of_several_pages_pauses_after_it_has_delayed_another_name() {
+        let shares = with_one_thread();
+        let eve = shares.of("eve");
+        let pages = join_all([eve.read_slot(), eve.read_slot()]).await;
+
+        shares.of("ada").paced(Consistency::Linearizable, sleep(Duration::from_millis(300))).await;
+        drop(pages);
+        assert!(eve.read_slot().now_or_never().is_none());
     }
 
     #[test]
