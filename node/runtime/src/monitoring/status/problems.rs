@@ -16,7 +16,8 @@ impl ClusterReport {
         found.extend(nodes.iter().filter_map(|node| self.report_if_down(node)));
         found.extend(nodes.iter().filter_map(|node| self.report_if_full(node)));
         found.extend(nodes.iter().filter_map(report_failed_checks));
-        found.extend(self.cluster.partitions.iter().filter_map(report_if_leaderless));
+        let judged = self.cluster.partitions.iter().filter(|partition| !self.may_have_unchecked_leader(partition));
+        found.extend(judged.filter_map(report_if_leaderless));
         found.extend(report_shortages(&self.cluster.services));
 
         found.extend(self.diagnostics.stopped_services.iter().map(report_stopped_service));
@@ -29,6 +30,13 @@ impl ClusterReport {
     /// A node that has answered, and has a connection to this one.
     fn witness_of(&self, node: u64) -> Option<&NodeState> {
         self.diagnostics.nodes.iter().find(|other| !other.disconnected.contains(&node))
+    }
+
+    /// Whether a node that runs, and has sent no status, may lead a partition. A gap then says that no leader has reported.
+    fn may_have_unchecked_leader(&self, PartitionView { replicas, .. }: &PartitionView) -> bool {
+        let mut unchecked = self.cluster.nodes.iter().filter(|node| node.pid.is_none() && self.runs(node.id));
+        // The replicas are unknown if none has answered.
+        unchecked.any(|node| replicas.is_empty() || replicas.contains(&node.id))
     }
 
     /// A lost majority causes most other problems. A node to which another one is connected may still vote.

@@ -387,6 +387,19 @@ fn node_that_is_cut_off_and_refuses_a_token_is_not_called_down() {
 }
 
 #[test]
+fn leader_is_unknown_if_only_a_replica_without_one_accepts_the_token() {
+    let Reports(mut answers) = Reports::with(Condition::NoLeader);
+    answers.statuses.remove(1);
+    answers.diagnostics.remove(1);
+    let mut cluster = ClusterStatus::from_answers(&answers.statuses);
+    cluster.nodes[1].refusal = Some("this node cannot check credentials now".into());
+
+    let report = ClusterReport::new(cluster, answers, NOW);
+    assert_eq!(conditions(&report), [Condition::NoDiagnostics]);
+    assert!(report.health().to_string().contains("incomplete: no leader has reported the consumers of notes/0"));
+}
+
+#[test]
 fn failed_handshake_is_named_whether_or_not_the_node_answers() {
     let refuse = |seen: &mut NodeDiagnostics| {
         for state in seen.state.iter_mut().filter(|_| seen.node != 3) {
