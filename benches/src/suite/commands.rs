@@ -11,6 +11,7 @@ use corduroy::{
     cli::{Failure, HttpRequest},
     prelude::*,
 };
+use corduroy_log::NodeId;
 use corduroy_runtime::{
     Node,
     calls::{CommandOptions, Services},
@@ -32,8 +33,12 @@ Examples:
   corduroy-bench commands
   corduroy-bench commands --callers 1     the latency of one command
 
-Each command adds 1 to a counter, and each caller sends the next one when the last one is answered. Requests over HTTP go to all \
-nodes. Then the leader moves into this process, so that its CPU time counts as that of the client.")]
+Each command adds 1 to a counter, and each caller sends the next one when the last one is answered. There are four measurements:
+
+  over HTTP           requests go to all nodes, so two of three commands are forwarded to the leader
+  at the leader       all requests go to the leader
+  without a command   the same requests to all nodes, for a route that answers at once. This is the cost of HTTP
+  in process          the leader moves into this process, so its CPU time counts as that of the client")]
 pub(super) struct Args {
     /// Duration of each measurement in seconds.
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=60))]
@@ -83,7 +88,14 @@ pub(super) fn with_counter(app: App) -> App {
     ) -> Result<Json<Count>, Problem> {
         counter.send(&key, &add).await.map(Json)
     }
-    app.service(Counter).http(Routes::new().route("/counters/{key}", post(add).needs(Right::Write(Counter::NAME))))
+    async fn echo(_: Path<String>, Json(add): Json<Add>) -> Json<Count> {
+        Json(Count { sum: add.amount })
+    }
+
+    let routes = Routes::new()
+        .route("/counters/{key}", post(add).needs(Right::Write(Counter::NAME)))
+        .route("/echoes/{key}", post(echo).needs(Right::Write(Counter::NAME)));
+    app.service(Counter).http(routes)
 }
 
 /// The result of `commands`.
@@ -92,6 +104,8 @@ pub(super) fn with_counter(app: App) -> App {
 pub(super) struct CommandsReport {
     callers: u64,
     http: Measurement,
+    at_leader: Measurement,
+    without_command: Measurement,
     in_process: Measurement,
     /// The sum of all counters at the end.
     sum: i64,
@@ -113,19 +127,18 @@ pub(super) async fn measure(args: &Args, runner: &mut ClusterRunner) -> Result<C
 
 async fn run(args: &Args, cluster: &mut Cluster) -> Result<CommandsReport, Failure> {
     cluster.start_all().await?;
+    let leader = preferred_leader(cluster).await?;
+
     eprintln!("sending commands over HTTP for {} s", args.seconds);
-    let client = cluster.http_client()?;
-    let over_http = async move |number: u64, key: u64| {
-        let path = format!("/counters/{key}");
-        let id = format!("bench-{number}");
-        let request = HttpRequest { body: Some(r#"{"amount":1}"#.into()), ..HttpRequest::post(&path, &id) };
-        let response = client.send(number as usize, &request, TIMEOUT).await.map_err(Failure::refused)?;
-        response.success(&path).map(drop).map_err(Failure::refused)
-    };
-    let http = closed_loop(args, cluster, over_http).await?;
+    let http = over_http(args, cluster, "counters", None).await?;
+    eprintln!("sending them only to the leader");
+    let at_leader = over_http(args, cluster, "counters", Some(leader)).await?;
+    eprintln!("sending requests without a command");
+    // Counts are per entry, and these requests have none.
+    let without_command = Measurement { counts: None, ..over_http(args, cluster, "echoes", None).await? };
 
     eprintln!("moving the leader into this process");
-    let services = embed_leader(cluster).await?;
+    let services = embed_leader(cluster, leader).await?;
     eprintln!("sending commands in process for {} s", args.seconds);
     let sender = services.clone();
     let directly = async move |_, key: u64| {
@@ -141,14 +154,38 @@ async fn run(args: &Args, cluster: &mut Cluster) -> Result<CommandsReport, Failu
         let count = services.get::<Counter>(&key.to_string(), corduroy_log::Consistency::Linearizable).await;
         sum += count.map_err(Failure::refused)?.value.unwrap_or_default().sum;
     }
-    Ok(CommandsReport { callers: args.callers, http, in_process, sum })
+    Ok(CommandsReport { callers: args.callers, http, at_leader, without_command, in_process, sum })
+}
+
+/// Sends requests to a route: all to one node, or to each in turn.
+async fn over_http(
+    args: &Args,
+    cluster: &Cluster,
+    route: &'static str,
+    only: Option<NodeId>,
+) -> Result<Measurement, Failure> {
+    let client = cluster.http_client()?;
+    let id_prefix = if only.is_some() { "one" } else { "all" };
+
+    let send = async move |number: u64, key: u64| {
+        let path = format!("/{route}/{key}");
+        let id = format!("{id_prefix}-{number}");
+        let request = HttpRequest { body: Some(r#"{"amount":1}"#.into()), ..HttpRequest::post(&path, &id) };
+        let first = only.map_or(number, |node| node - 1);
+        let response = client.send(first as usize, &request, TIMEOUT).await.map_err(Failure::refused)?;
+        response.success(&path).map(drop).map_err(Failure::refused)
+    };
+    closed_loop(args, cluster, send).await
+}
+
+async fn preferred_leader(cluster: &Cluster) -> Result<NodeId, Failure> {
+    let status = cluster.admin()?.cluster().await?;
+    let partition = status.partitions.iter().find(|partition| partition.topic == Counter::NAME);
+    Ok(partition.ok_or_else(|| Failure::refused("the service has no partition"))?.replicas[0])
 }
 
 /// Starts the preferred leader again in this process, and waits until it leads.
-async fn embed_leader(cluster: &mut Cluster) -> Result<Services, Failure> {
-    let status = cluster.admin()?.cluster().await?;
-    let partition = status.partitions.iter().find(|partition| partition.topic == Counter::NAME);
-    let leader = partition.ok_or_else(|| Failure::refused("the service has no partition"))?.replicas[0];
+async fn embed_leader(cluster: &mut Cluster, leader: NodeId) -> Result<Services, Failure> {
     cluster.terminate(leader).await?;
     let node = cluster.embed_with(Node::builder().config(cluster.config_of(leader)?).service(Counter)).await?;
     let began = Instant::now();
@@ -201,13 +238,20 @@ impl Report for CommandsReport {
         let line = |how: &str, Measurement { per_second, latencies, cpu_millis, counts }: &Measurement| {
             let cpu = cpu_millis.map_or_else(String::new, |millis| format!("; CPU per command: {millis}"));
             let counts = Counts::line(counts.as_ref(), "command");
-            format!("{how}, {} callers: {per_second} commands/s, {}{cpu}{counts}", self.callers, latencies.text())
+            format!("{how}, {} callers: {per_second}/s, {}{cpu}{counts}", self.callers, latencies.text())
         };
-        [line("over HTTP", &self.http), line("in process", &self.in_process)].join("\n")
+        let lines = [
+            line("over HTTP", &self.http),
+            line("at the leader", &self.at_leader),
+            line("without a command", &self.without_command),
+            line("in process", &self.in_process),
+        ];
+        lines.join("\n")
     }
 
     fn check(&self) -> Result<(), Failure> {
-        match self.http.latencies.count() + self.in_process.latencies.count() {
+        let with_commands = [&self.http, &self.at_leader, &self.in_process];
+        match with_commands.iter().map(|measured| measured.latencies.count()).sum::<u64>() {
             answered if i64::try_from(answered) == Ok(self.sum) => Ok(()),
             answered => {
                 Err(Failure::refused(format!("{answered} commands were answered, but the counters have {}", self.sum)))
