@@ -179,8 +179,8 @@ fn every_other_benchmark_prints_its_measurements() {
     assert_eq!(shares["rows"][0]["load"], "large-appends", "{shares}");
     // A test creates no cgroups.
     let scale =
-        bench(&["scale", "--nodes", "4,3", "--uncapped", "--seconds", "1", "--in-flight", "2", "--callers", "2"]);
-    for (number, partitions) in [(0, 16), (1, 4)] {
+        bench(&["scale", "--nodes", "4,3", "--uncapped", "--seconds", "1", "--in-flight", "2", "--callers", "6"]);
+    for (number, partitions) in [(0, 16), (1, 3)] {
         let rows = &scale["workloads"][number]["rows"];
         assert_eq!((&rows[0]["nodes"], &rows[1]["partitions"]), (&3.into(), &partitions.into()), "{scale}");
         assert!(rows[0]["ratio"] == 1.0 && rows[1]["capacity"].as_f64() > Some(0.0), "{scale}");

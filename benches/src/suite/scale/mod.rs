@@ -7,7 +7,8 @@
 //! Nodes on one machine share its cores, so more of them cannot do more. Therefore each node is capped at the same share of a core, as if
 //! it had a slow machine of its own. Without a cap, the busiest node shows the limit: on machines of their own, it would saturate first.
 //!
-//! **Invariant**: by default, partitions and requests in flight are in proportion to the nodes, so each node has the same load at each size.
+//! The topic of the appends has partitions and requests in proportion to the nodes. The services keep their partitions and callers at all
+//! sizes, because a service cannot get more partitions when nodes are added.
 //!
 //! The nodes still share one disk and the loopback interface, so this says nothing about disks and networks.
 
@@ -71,11 +72,11 @@ pub(super) struct Args {
     /// Appends: batches in flight per partition. The producer can combine waiting batches into one request.
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = value_parser!(u32).range(1..=65_536))]
     in_flight: u32,
-    /// Checkouts: partitions of each service, at every size. Default: as many as nodes.
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=16))]
-    service_partitions: Option<u32>,
-    /// Checkouts: callers per node. Each sends to all nodes.
-    #[arg(long, value_name = "N", default_value_t = 64, value_parser = value_parser!(u32).range(1..=1024))]
+    /// Checkouts: partitions of each service, at every size.
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u32).range(1..=16))]
+    service_partitions: u32,
+    /// Checkouts: callers, at every size. Each sends to all nodes.
+    #[arg(long, value_name = "N", default_value_t = 576, value_parser = value_parser!(u32).range(1..=4096))]
     callers: u32,
     #[command(flatten)]
     count_args: CountArgs,

@@ -150,8 +150,8 @@ async fn appends(args: &Args, cap: Option<CpuCap>, cluster: &mut Cluster) -> Res
 
 async fn checkouts(args: &Args, cap: Option<CpuCap>, cluster: &mut Cluster) -> Result<Measurement, Failure> {
     let nodes = cluster.nodes.len() as u32;
-    let partitions = args.service_partitions.unwrap_or(nodes);
-    let callers = (nodes * args.callers) as usize;
+    let partitions = args.service_partitions;
+    let callers = args.callers as usize;
     let duration = Duration::from_secs(args.seconds);
     let orders = (MAX_CHECKOUTS_PER_SECOND * (WARM_UP + duration).as_secs_f64()) as u64;
 
