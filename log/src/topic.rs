@@ -31,7 +31,9 @@ impl Topic {
         let name = &self.name;
         let count = self.partitions.len();
         let why = if self.service.as_ref() == Some(name) {
-            "it is the topic of a service, whose aggregates cannot move. Add a successor service".to_owned()
+            "it is the topic of a service, whose aggregates cannot move. See \"Move a service to more partitions\" in \
+             docs/use/changing-course.md"
+                .to_owned()
         } else if self.key_index {
             "its key index needs each key to stay in its partition. Copy the records to a new topic".to_owned()
         } else if total as usize <= count {

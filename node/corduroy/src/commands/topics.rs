@@ -148,9 +148,10 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 }
 
                 let grown = admin.add_partitions(name, *total).await.map_err(refusal)?;
+                let result = if grown.partitions == topic.partitions { "found" } else { "changed" };
                 match format {
                     Format::Json => out.json(&topic_json(&grown))?,
-                    Format::Text => out.line(&format!("changed {}", summary(&grown)))?,
+                    Format::Text => out.line(&format!("{result} {}", summary(&grown)))?,
                 }
             }
             Command::Alter { name, partitions: None, replication, retain, yes } => {

@@ -326,6 +326,7 @@ fn destructive_changes_ask(up: &Up) {
     assert!(up.ok(&words("topics alter orders --retain all,1y")).starts_with("orders keeps at least 1y\n"));
     up.ok(&words("topics create twice"));
     assert!(up.ok(&words("topics alter twice --partitions 3 --yes")).starts_with("changed twice: 3 partitions"));
+    assert!(up.ok(&words("topics alter twice --partitions 3")).starts_with("found twice: 3 partitions"));
     assert!(up.refused(1, &words("topics alter twice --partitions 2")).contains("can only be added"));
     let replace = || ["topics delete twice --yes", "topics create twice"].map(|line| up.ok(&words(line)));
     assert_eq!(up.agree_after(&words("topics delete twice"), || drop(replace())), Some(1));
