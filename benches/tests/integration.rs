@@ -116,7 +116,8 @@ fn append_stores_every_acknowledged_record() {
 #[test]
 fn commands_benchmark_counts_each_command_once() {
     let report = bench(&["commands", "--seconds", "1", "--callers", "4", "--keys", "10"]);
-    let counts = ["http", "atLeader", "inProcess"].map(|how| report[how]["latencies"]["count"].as_u64().expect("a number"));
+    let counts =
+        ["http", "atLeader", "inProcess"].map(|how| report[how]["latencies"]["count"].as_u64().expect("a number"));
     assert!(counts.iter().all(|count| *count >= 4) && report["sum"] == counts.iter().sum::<u64>(), "{report}");
 }
 

@@ -42,6 +42,8 @@ mod access;
 
 mod calls;
 
+mod rounds;
+
 mod connection_audit;
 
 mod stop;
@@ -136,4 +138,5 @@ pub use self::{
         WriteOutcome,
     },
     peer::Reach,
+    rounds::{MeterScope, Round, RoundMeter, begin_round},
 };

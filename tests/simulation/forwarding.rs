@@ -1,12 +1,20 @@
-//! Appends on followers and on a node without a replica, and changes of the cluster map, which are appends, too.
+//! Appends and reads on followers and on a node without a replica, and changes of the cluster map, which are appends, too.
 use bytes::Bytes;
 use corduroy_log::{
-    AppendOptions, CLUSTER_TOPIC, Config, Consistency, Expect, Log, LogError, NewRecord, NewTopic, NodeId, Offset,
-    ProducerId, ProducerStamp, Scope,
+    AppendOptions, CLUSTER_TOPIC, Config, Consistency, Expect, Log, LogError, MeterScope, NewRecord, NewTopic, NodeId,
+    Offset, PartitionId, ProducerId, ProducerStamp, Round, RoundMeter, Scope,
     testing::{Sim, SimCluster},
 };
-use futures::future;
-use std::{collections::BTreeMap, time::Duration};
+use futures::future::{self, BoxFuture};
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 const TOPIC: &str = "order";
 /// Concurrent callers on each node, and the number of appends of each.
@@ -313,6 +321,54 @@ fn conditions_stamps_and_cursors_work_alike_on_any_node() {
         cluster.create_topic(NewTopic { key_index: true, ..NewTopic::new(TOPIC, 1) }).await.unwrap();
         for node in cluster.nodes() {
             cluster.on(node, script).await.unwrap();
+        }
+    });
+}
+
+#[derive(Default)]
+struct RoundCount(AtomicU32);
+
+impl RoundMeter for RoundCount {
+    fn begin(self: Arc<Self>, _: PartitionId) -> BoxFuture<'static, Round> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Box::pin(future::ready(Box::new(()) as Round))
+    }
+}
+
+/// The rounds that a read reports.
+async fn count_rounds<T>(read: impl Future<Output = Result<T, LogError>>) -> u32 {
+    let meter = Arc::new(RoundCount::default());
+    let mut read = pin!(read);
+    let metered = future::poll_fn(|cx| {
+        let _scope = MeterScope::enter(meter.clone());
+        read.as_mut().poll(cx)
+    });
+
+    metered.await.expect("a majority runs");
+    meter.0.load(Ordering::Relaxed)
+}
+
+#[test]
+fn reads_that_wait_for_other_nodes_report_a_round() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 4);
+        cluster.start().await;
+        let replicas = cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap().partitions.remove(0);
+        cluster.await_leader(TOPIC, 0).await;
+
+        for node in cluster.nodes() {
+            for consistency in [Consistency::Linearizable, Consistency::Stale] {
+                let read_all = async move |log: Log| {
+                    [
+                        count_rounds(log.offsets(TOPIC, 0, consistency)).await,
+                        count_rounds(log.cursor(TOPIC, 0, "mailer", consistency)).await,
+                        count_rounds(log.cursors(TOPIC, 0, "", 10, consistency)).await,
+                    ]
+                };
+                let waits = consistency == Consistency::Linearizable || !replicas.contains(&node);
+                assert_eq!(cluster.on(node, read_all).await.unwrap(), [u32::from(waits); 3], "{node}, {consistency:?}");
+            }
         }
     });
 }

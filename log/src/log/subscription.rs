@@ -14,6 +14,7 @@ use crate::{
     log::{Log, PartitionLocation},
     partition::{PlacedBatch, bounds_request},
     peer::{PeerError, ReplicaRequestError},
+    rounds::begin_round,
     world,
 };
 use corduroy_proto::{
@@ -394,6 +395,7 @@ impl Log {
             return Ok(start..end);
         }
 
+        let _round = begin_round(id).await;
         replicas.sort_by_key(|node| !self.peers().router().answers(*node));
         let mut reason = "it has no replica".to_owned();
         for node in replicas {

@@ -13,6 +13,7 @@ use crate::{
     error::LogError,
     id::{LogId, NodeId, Offset, Term},
     raft,
+    rounds::begin_round,
     world::{self, Instant},
 };
 use bytes::Bytes;
@@ -163,6 +164,7 @@ impl Core {
             Consistency::Linearizable => String::from("no majority confirmed the read"),
         };
 
+        let _round = if consistency == Consistency::Linearizable { begin_round(self.id).await } else { None };
         let settled = async {
             if let Consistency::Session(seen) = consistency {
                 return self.await_applied(|applied| applied.end() >= seen).await;

@@ -49,7 +49,7 @@ async fn find_offset(cx: &Context, topic: &str, index: u32, timestamp: i64) -> R
 
     match timestamp {
         LATEST | EARLIEST => {
-            let offsets = cx.session.share().paced(Linearizable, partition.offsets(Linearizable)).await;
+            let offsets = partition.offsets(Linearizable).await;
             let Range { start, end } = offsets.map_err(|_| Code::NOT_LEADER_OR_FOLLOWER)?;
             Ok(Some(TimedOffset { offset: if timestamp == LATEST { end } else { start }, timestamp: -1 }))
         }

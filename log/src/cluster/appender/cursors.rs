@@ -19,6 +19,7 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     partition::{ChangeResult, Intent, Partition},
     producer::ProducerId,
+    rounds::begin_round,
     world::Instant,
 };
 use bytes::Bytes;
@@ -69,6 +70,7 @@ impl Appender {
         if let (Some(here), None) = (&here, &change) {
             return here.read_cursors(call).await;
         }
+        let _round = if change.is_none() { begin_round(partition.id).await } else { None };
 
         let own = if let Some(CursorChange::Commit { offset, .. }) = change { offset } else { 0 };
         let mut seen = start.offset;

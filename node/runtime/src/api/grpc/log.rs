@@ -223,8 +223,7 @@ impl log_server::Log for LogApi {
         let max_records = request.max_records.unwrap_or(u32::MAX);
         let consistency = Consistency::from_wire(request.consistency, request.session_offset);
         // Wait for other nodes first, so that a partition without a majority keeps no slot.
-        let confirmed = caller.entrance().share().paced(consistency, partition.offsets(consistency)).await;
-        confirmed.map_err(|error| self.status(&error))?;
+        partition.offsets(consistency).await.map_err(|error| self.status(&error))?;
         let _slot = caller.entrance().begin_read(&request.topic).await.map_err(|error| self.refusal(&error))?;
         let page = partition.read(request.offset, max_bytes, max_records, Consistency::Stale).await;
         let page = page.map_err(|error| self.status(&error))?;
@@ -367,8 +366,7 @@ impl log_server::Log for LogApi {
             self.log()?.partition(&request.topic, request.partition).map_err(|error| self.status(&error))?;
 
         let consistency = Consistency::from_wire(request.consistency, request.session_offset);
-        let bounds = caller.entrance().share().paced(consistency, partition.offsets(consistency)).await;
-        let kept = bounds.map_err(|error| self.status(&error))?;
+        let kept = partition.offsets(consistency).await.map_err(|error| self.status(&error))?;
         Ok(Response::new(v1::OffsetsResponse { start_offset: kept.start, end_offset: kept.end }))
     }
 

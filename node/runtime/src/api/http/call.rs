@@ -499,8 +499,7 @@ impl Call {
     /// The offsets that a partition of a topic keeps.
     pub(crate) async fn offsets(&self, at: ServicePartition<'_>) -> Result<Range<u64>, Problem> {
         let consistency = self.consistency(at);
-        let offsets = self.log()?.offsets(at.service, at.partition, consistency);
-        let offsets = self.entrance().share().paced(consistency, offsets).await;
+        let offsets = self.log()?.offsets(at.service, at.partition, consistency).await;
         offsets.map_err(|error| Problem::of_read(&error, &at.to_string()))
     }
 

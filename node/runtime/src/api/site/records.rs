@@ -287,7 +287,7 @@ async fn read(
     }
 
     let consistency = call.consistency_without_session();
-    let Range { start, end } = entrance.share().paced(consistency, log.offsets(topic, partition, consistency)).await?;
+    let Range { start, end } = log.offsets(topic, partition, consistency).await?;
     let from = first_offset(&call, &path, &request, start..end).await?;
     let stored = request.restore_id.as_deref().map(parse_history).transpose()?.unwrap_or_default();
     let CurrentHistory { topic_id, restore_id } = entrance.check_position(topic, partition, from, stored)?;

@@ -256,8 +256,7 @@ async fn partitions(call: Call, Path(topic): Path<String>) -> Result<Json<Vec<Pa
     let count = entrance::find_topic(log, topic).await?.partitions.len() as u32;
 
     let consistency = call.consistency_without_session();
-    let share = call.entrance().share();
-    let asked = (0..count).map(|partition| share.paced(consistency, log.offsets(topic, partition, consistency)));
+    let asked = (0..count).map(|partition| log.offsets(topic, partition, consistency));
     let offsets = entrance::offsets_of_each(asked.collect()).await?;
 
     Ok(Json(Vec::from_iter((0..).zip(offsets).map(|(partition, offsets)| PartitionOffsets::new(partition, offsets)))))

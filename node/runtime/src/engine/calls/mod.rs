@@ -24,7 +24,9 @@ use crate::{
     engine::{leader::loop_monitor::LoopMonitor, registry::Registry},
     service::{Decoder, Job},
 };
-use corduroy_log::{CallError as NodeCallError, LeaderSearch, Leadership, Log, LogError, NodeId};
+use corduroy_log::{
+    CallError as NodeCallError, LeaderSearch, Leadership, Log, LogError, NodeId, PartitionId, Round, begin_round,
+};
 use corduroy_proto::runtime::{self as pb, service_answer::Outcome, service_call};
 use futures::{FutureExt as _, future::BoxFuture};
 use prost::Message;
@@ -142,6 +144,9 @@ impl Services {
                 Err(error) => return Outcome::Unavailable(error.to_string()),
             };
 
+            let is_remote_query = node != log.node() && matches!(what, service_call::What::Query(_));
+            let _round = if is_remote_query { begin_remote_query(log, service, partition).await } else { None };
+
             let call = pb::ServiceCall { service: service.to_owned(), partition, what: Some(what) };
             let answer = if node == log.node() {
                 self.registry.execute(call).await
@@ -160,6 +165,10 @@ impl Services {
         }
         .boxed()
     }
+}
+
+async fn begin_remote_query(log: &Log, service: &str, partition: u32) -> Option<Round> {
+    begin_round(PartitionId::new(log.topic(service)?.id, partition)).await
 }
 
 /// Whether this node is connected to a majority of the replicas.

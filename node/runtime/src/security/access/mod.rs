@@ -11,6 +11,7 @@
 //! - `pace`: how long a principal pauses after it has taken time from others. `pacer` makes it wait, at all nodes.
 //! - `principal`: the sender of a request, and its rules.
 //! - `quota`: limits each principal's share of a common resource, such as memory.
+//! - `rounds`: counts the reads that wait for other nodes as load.
 //! - `rules`: rights, rules and roles.
 //! - `share`: the memory, threads and waiting calls that each principal gets of a node.
 //! - `window`: the appends, changes of cursors and commands that each principal may have in flight.
@@ -24,6 +25,7 @@ mod pace;
 mod pacer;
 mod principal;
 mod quota;
+mod rounds;
 mod rules;
 mod share;
 mod window;

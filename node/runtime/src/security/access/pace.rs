@@ -37,7 +37,7 @@ pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// A write counts as at least this many bytes of load.
 const MIN_WRITE_LOAD: usize = 4 << 10;
 /// A name with this many bytes of load has a *backlog*.
-const BACKLOG: usize = 16 * MIN_WRITE_LOAD;
+pub(super) const BACKLOG: usize = 16 * MIN_WRITE_LOAD;
 /// The load of a write that shares its log entry with no other one of its name. It takes a round of Raft, so two are a backlog.
 pub(super) const ROUND_LOAD: usize = BACKLOG / 2;
 /// The load of a name that keeps the threads of a node busy. A writer of large batches is still heavier.
@@ -79,9 +79,9 @@ pub(super) enum Lane {
     Append,
     Cursor,
     Command,
-    /// The wait of a linearizable read for a majority. It is paced like a small write.
+    /// The wait of a read for a majority, or for another node. It is paced like a small write.
     Read,
-    /// The read of a page of records. It is load, because threads that nobody measures read the disk. It is never late, because pages
+    /// The read of a page of records, or a search. It is load, because threads that nobody measures read the disk. It is never late, because pages
     /// differ in size.
     Page,
 }

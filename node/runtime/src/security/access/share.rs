@@ -21,12 +21,13 @@
 //! stop the other clients with its name.
 use super::{
     NotSignedIn, Pacer, Quota, QuotaPermit,
-    pace::{Debt, Lane, MAX_PAUSE, REPORT_INTERVAL, ROUND_LOAD},
+    pace::{BACKLOG, Debt, Lane, MAX_PAUSE, REPORT_INTERVAL, ROUND_LOAD},
     pacer::PacedWrite,
+    rounds::Rounds,
     window::{WindowSizes, Windows, Write, WritePermit},
 };
 use corduroy_log::{
-    Consistency, Limits, LogError,
+    Limits, LogError, MeterScope,
     world::real::{ClientConnection, Meter},
 };
 use futures::{FutureExt as _, future::BoxFuture};
@@ -119,6 +120,7 @@ struct Inner {
     queries: Arc<Semaphore>,
     searches: Arc<Semaphore>,
     windows: Windows,
+    rounds: Arc<Rounds>,
     pacer: Pacer,
 }
 
@@ -257,6 +259,7 @@ impl Shares {
             queries: Arc::new(Semaphore::new(factor * QUERIES)),
             searches: Arc::new(Semaphore::new(factor)),
             windows: Windows::new(name_hash, self.pacer.clone(), self.windows),
+            rounds: Arc::new(Rounds::new(name_hash, self.pacer.clone())),
             pacer: self.pacer.clone(),
         }));
         by_name.insert(name.into(), share.clone());
@@ -299,29 +302,16 @@ impl Share {
         self.0.windows.enter(self, write, timeout).await
     }
 
-    /// Runs a read that waits for this consistency and does little else. A linearizable one needs a majority, so it is paced like a write.
-    pub async fn paced<F: Future>(&self, consistency: Consistency, read: F) -> F::Output {
-        let is_paced = consistency == Consistency::Linearizable && self.0.turns.is_some();
-        let _paced = if is_paced { Some(self.0.pacer.begin(self.0.name_hash, Lane::Read, 0).await) } else { None };
-        read.await
-    }
-
     /// Runs a call to the coordinator of groups. A large one is paced like a write, because the coordinator stores it.
     pub(crate) async fn paced_group_call<F: Future>(&self, bytes: usize, call: F) -> F::Output {
-        let is_paced = bytes >= LARGE_GROUP_CALL && self.0.turns.is_some();
-        let _paced =
-            if is_paced { Some(self.0.pacer.begin(self.0.name_hash, Lane::Cursor, bytes).await) } else { None };
+        let _paced = if bytes >= LARGE_GROUP_CALL { self.begin_load(Lane::Cursor, bytes).await } else { None };
         call.await
     }
 
     /// Waits until the name may read a page of records. The records must exist already.
     pub async fn read_slot(&self) -> Slot {
         let _permit = acquire(self.0.reads.clone()).await;
-        let _paced = match self.0.turns {
-            Some(_) => Some(self.0.pacer.begin(self.0.name_hash, Lane::Page, ROUND_LOAD).await),
-            None => None,
-        };
-        Slot { _paced, _permit, _share: self.clone() }
+        Slot { _paced: self.begin_load(Lane::Page, ROUND_LOAD).await, _permit, _share: self.clone() }
     }
 
     /// Waits until the name may run a query, such as a list or a search. The query may take a [`Share::read_slot`], too.
@@ -331,7 +321,14 @@ impl Share {
 
     /// Waits until the name may search whole logs. A node runs only a few searches, so each name has one at most in their queue.
     pub(crate) async fn search_slot(&self) -> Slot {
-        Slot { _paced: None, _permit: acquire(self.0.searches.clone()).await, _share: self.clone() }
+        let _permit = acquire(self.0.searches.clone()).await;
+        Slot { _paced: self.begin_load(Lane::Page, BACKLOG).await, _permit, _share: self.clone() }
+    }
+
+    /// Waits while the name must pause, and then counts this load. `None`: clients without a name never pause.
+    async fn begin_load(&self, lane: Lane, bytes: usize) -> Option<PacedWrite> {
+        self.0.turns.as_ref()?;
+        Some(self.0.pacer.begin(self.0.name_hash, lane, bytes).await)
     }
 
     /// Runs a future, and takes a turn for each poll of it. So it counts only while it computes, and not while it waits.
@@ -514,6 +511,7 @@ impl Turns {
         self.awaited = None;
 
         let _turn = Turn::begin(permit);
+        let _rounds = MeterScope::enter(self.share.0.rounds.clone());
         let polled = poll(cx);
         let now = Instant::now();
         self.share.add_usage(processor_time(now - began), now);
@@ -543,6 +541,7 @@ impl Drop for Turn {
 mod tests {
     use super::*;
     use crate::security::access::take_turns_by_owner;
+    use corduroy_log::{PartitionId, begin_round};
     use futures::future::join_all;
     use std::future::pending;
     use tokio::sync::oneshot;
@@ -652,9 +651,27 @@ mod tests {
         let eve = shares.of("eve");
         let pages = join_all([eve.read_slot(), eve.read_slot()]).await;
 
-        shares.of("ada").paced(Consistency::Linearizable, sleep(Duration::from_millis(300))).await;
+        read_slowly(&shares.of("ada")).await;
         drop(pages);
         assert!(eve.read_slot().now_or_never().is_none());
+    }
+
+    #[tokio::test]
+    async fn rounds_in_several_partitions_are_a_backlog() {
+        for (partitions, must_pause) in [([1, 1, 1], false), ([1, 2, 3], true)] {
+            let shares = with_one_thread();
+            let eve = shares.of("eve");
+            let rounds = eve.in_turns(join_all(partitions.map(PartitionId).map(begin_round))).await;
+
+            read_slowly(&shares.of("ada")).await;
+            drop(rounds);
+            assert_eq!(!eve.read_pause().is_zero(), must_pause);
+        }
+    }
+
+    async fn read_slowly(share: &Share) {
+        let _round = share.in_turns(begin_round(PartitionId(9))).await;
+        sleep(Duration::from_millis(300)).await;
     }
 
     #[test]
