@@ -8,13 +8,19 @@ use crate::{
     world::{StoreChange, StoreError, Tree, ViewStore},
 };
 use bincode::{Decode, Encode};
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, btree_map::Entry},
+};
+
+/// A key with its partition in front, and its tree.
+type FullKey = (Vec<u8>, Tree);
 
 /// Changes of several partitions that are not applied yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingChanges {
     /// The new values. `None`: the key is removed.
-    new: BTreeMap<(Vec<u8>, Tree), Option<Vec<u8>>>,
+    new: BTreeMap<FullKey, Option<Vec<u8>>>,
     bytes: usize,
     /// Keys of the state of one partition that are yet to be indexed.
     pub(super) unindexed: Vec<Vec<u8>>,
@@ -39,10 +45,10 @@ impl PendingChanges {
         changes.collect()
     }
 
-    fn put(&mut self, tree: Tree, key: Vec<u8>, new: Option<Vec<u8>>) {
+    fn put(&mut self, full_key: FullKey, new: Option<Vec<u8>>) {
         const OVERHEAD: usize = 100;
         let value_bytes = new.as_ref().map_or(0, Vec::len);
-        match self.new.entry((key, tree)) {
+        match self.new.entry(full_key) {
             Entry::Occupied(mut old) => {
                 self.bytes += value_bytes;
                 old.insert(new);
@@ -95,16 +101,22 @@ impl<'a> Change<'a> {
     /// # Errors
     /// Errors of the store. Return them to the caller.
     pub fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        assert!(self.trees.contains(&tree), "the view did not declare tree {tree:?}, only {:?}", self.trees);
+        Ok(self.find(&self.full_key(tree, key))?.map(Cow::into_owned))
+    }
 
-        let full_key = (partition_key(self.partition, key), tree);
-        if let Some(new) = self.own.new.get(&full_key).or_else(|| self.before.new.get(&full_key)) {
-            return Ok(new.clone());
+    fn full_key(&self, tree: Tree, key: &[u8]) -> FullKey {
+        assert!(self.trees.contains(&tree), "the view did not declare tree {tree:?}, only {:?}", self.trees);
+        (partition_key(self.partition, key), tree)
+    }
+
+    fn find(&self, full_key: &FullKey) -> Result<Option<Cow<'_, [u8]>>, StoreError> {
+        if let Some(new) = self.own.new.get(full_key).or_else(|| self.before.new.get(full_key)) {
+            return Ok(new.as_deref().map(Cow::Borrowed));
         }
 
-        let (key, _) = &full_key;
+        let (key, tree) = full_key;
         let stored = self.store.get(tree, key)?;
-        stored.map(|stored| Ok(unseal(tree, key, stored)?.value)).transpose()
+        stored.map(|stored| Ok(Cow::Owned(unseal(tree, key, stored)?.value))).transpose()
     }
 
     /// The value of a key, decoded.
@@ -112,7 +124,7 @@ impl<'a> Change<'a> {
     /// # Errors
     /// As [`Change::get`].
     pub fn get_as<T: Decode<()>>(&self, tree: Tree, key: &[u8]) -> Result<Option<T>, StoreError> {
-        self.get(tree, key)?.map(|value| decode(tree, &value)).transpose()
+        self.find(&self.full_key(tree, key))?.map(|value| decode(tree, &value)).transpose()
     }
 
     /// Sets the value of a key.
@@ -140,8 +152,9 @@ impl<'a> Change<'a> {
     }
 
     fn replace(&mut self, tree: Tree, key: &[u8], value: Option<Vec<u8>>) -> Result<(), StoreError> {
-        let old = self.get(tree, key)?;
-        self.replace_known(tree, key, old.as_deref(), value);
+        let full_key = self.full_key(tree, key);
+        let old_hash = hash_or_zero(&full_key, self.find(&full_key)?.as_deref());
+        self.set(full_key, old_hash, value);
         Ok(())
     }
 
@@ -152,11 +165,20 @@ impl<'a> Change<'a> {
 
     /// Sets or removes the value of a key. `old` must be its present value, which is not read again.
     pub(super) fn replace_known(&mut self, tree: Tree, key: &[u8], old: Option<&[u8]>, new: Option<Vec<u8>>) {
-        let key = partition_key(self.partition, key);
-        let hash = |value: Option<&[u8]>| value.map_or(0, |value| hash_of(tree, &key, value));
-        self.sum = self.sum.wrapping_sub(hash(old)).wrapping_add(hash(new.as_deref()));
-        self.own.put(tree, key, new);
+        let full_key = self.full_key(tree, key);
+        let old_hash = hash_or_zero(&full_key, old);
+        self.set(full_key, old_hash, new);
     }
+
+    fn set(&mut self, full_key: FullKey, old_hash: u128, new: Option<Vec<u8>>) {
+        self.sum = self.sum.wrapping_sub(old_hash).wrapping_add(hash_or_zero(&full_key, new.as_deref()));
+        self.own.put(full_key, new);
+    }
+}
+
+/// What a value adds to the sum of its partition.
+fn hash_or_zero((key, tree): &FullKey, value: Option<&[u8]>) -> u128 {
+    value.map_or(0, |value| hash_of(tree, key, value))
 }
 
 /// The changes that a view made for one batch.
@@ -176,8 +198,8 @@ impl BatchChanges {
             return;
         }
 
-        for ((key, tree), new) in self.changes.new {
-            pending.put(tree, key, new);
+        for (full_key, new) in self.changes.new {
+            pending.put(full_key, new);
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     world::{StoreChange, StoreError, Tree, ViewStore},
 };
 use bincode::{Decode, Encode, config::Configuration};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::Xxh3Default;
 
 /// The tree that describes the store. It has one key.
 const FORMAT: Tree = "_about";
@@ -38,13 +38,11 @@ pub(super) fn decode<T: Decode<()>>(tree: Tree, bytes: &[u8]) -> Result<T, Store
 
 /// The hash of a value, its tree and its key.
 pub(super) fn hash_of(tree: Tree, key: &[u8], value: &[u8]) -> u128 {
-    let mut bytes = Vec::with_capacity(tree.len() + key.len() + value.len() + 9);
-    bytes.extend_from_slice(tree.as_bytes());
-    bytes.push(0);
-    bytes.extend_from_slice(&(key.len() as u64).to_le_bytes());
-    bytes.extend_from_slice(key);
-    bytes.extend_from_slice(value);
-    xxh3_128(&bytes)
+    let mut hasher = Xxh3Default::new();
+    for part in [tree.as_bytes(), &[0], &(key.len() as u64).to_le_bytes(), key, value] {
+        hasher.update(part);
+    }
+    hasher.digest128()
 }
 
 /// Adds the hash to a value.

@@ -125,7 +125,7 @@ async fn check_lookups(partition: &Partition) {
 async fn contents(partition: &Partition) -> Vec<Pair> {
     let read = |reader: &ViewReader<'_>| {
         let all = (Bound::Unbounded, Bound::Unbounded);
-        let trees = ["times", "pace", "keys"].iter();
+        let trees = ["times", "tail", "keys"].iter();
         let pairs: Result<Vec<_>, _> =
             trees.map(|tree| reader.range(tree, all, Direction::Ascending, usize::MAX)).collect();
         Ok(pairs?.concat())

@@ -21,7 +21,7 @@ use std::{
 
 /// The view, and its trees.
 const VIEW: &str = "topics";
-const TREES: [&str; 3] = ["times", "pace", "keys"];
+const TREES: [&str; 3] = ["times", "tail", "keys"];
 /// Number of attempts to read a view, which may be rebuilding.
 const ATTEMPTS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(500);

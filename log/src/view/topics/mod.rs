@@ -3,10 +3,9 @@
 //! | tree | key | value |
 //! |---|---|---|
 //! | `times` | log time (8, big-endian), offset (8, big-endian) | index of the entry |
-//! | `pace` | none | time of the last key of `times`, and bytes since |
 //! | `keys` | digest of the key (16), offset of the last record with it in its batch (8, big-endian) | index of the entry, offset of its first record |
 //! | `spans` | level (1), offset of the last record of the span (8, big-endian) | highest timestamp in the span |
-//! | `open_spans` | none | for each level: bytes and highest timestamp since its last span |
+//! | `tail` | none | what has been appended since the last key of `times`, and since the last span of each level |
 //!
 //! `times` is sparse: one position per second or MiB, whichever comes first. From there a search reads the headers of the batches. `keys`
 //! exists for topics with a key index, and has one position per key and batch. It stores only digests of the keys, so a lookup compares
@@ -28,10 +27,9 @@ use std::{collections::BTreeMap, ops::Bound, time::Duration};
 pub(crate) const NAME: &str = "topics";
 
 const TIMES: Tree = "times";
-const PACE: Tree = "pace";
 const KEYS: Tree = "keys";
 const SPANS: Tree = "spans";
-const OPEN_SPANS: Tree = "open_spans";
+const TAIL: Tree = "tail";
 
 /// Minimum distance between two positions in `times`; either one is enough.
 const TIME_APART: Duration = Duration::from_secs(1);
@@ -44,6 +42,14 @@ const SPANS_PER_QUERY: usize = 1024;
 /// The view of topics; see the module documentation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Topics;
+
+/// The part of a partition that is not indexed yet. It is one value, because each batch changes it.
+#[derive(Clone, Copy, Debug, Default, Encode, Decode)]
+struct Tail {
+    /// `None`: `times` has no position yet.
+    pace: Option<Pace>,
+    spans: [OpenSpan; SPAN_BYTES.len()],
+}
 
 /// Time of the last position in `times`, and the bytes appended since.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
@@ -79,11 +85,11 @@ impl View for Topics {
     }
 
     fn version(&self) -> u32 {
-        2
+        3
     }
 
     fn trees(&self) -> &'static [Tree] {
-        &[TIMES, PACE, KEYS, SPANS, OPEN_SPANS]
+        &[TIMES, KEYS, SPANS, TAIL]
     }
 
     fn trees_by_offset(&self) -> &'static [Tree] {
@@ -95,17 +101,19 @@ impl View for Topics {
     }
 
     fn apply(&self, input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError> {
-        put_time(input, change)?;
-        put_spans(input, change)?;
+        let mut tail: Tail = change.get_as(TAIL, &[])?.unwrap_or_default();
+        put_time(input, change, &mut tail)?;
+        put_spans(input, change, &mut tail)?;
+        change.put_as(TAIL, &[], &tail)?;
+
         if input.key_index() { put_keys(input, change) } else { Ok(()) }
     }
 }
 
 /// Adds the position of a batch to `times`, if one is due. Batches without records count, too, because a search has to pass them.
-fn put_time(input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError> {
+fn put_time(input: &ViewInput<'_>, change: &mut Change<'_>, tail: &mut Tail) -> Result<(), StoreError> {
     let time = input.time().0;
-    let pace: Option<Pace> = change.get_as(PACE, &[])?;
-    let mut pace = match pace {
+    let mut pace = match tail.pace {
         Some(pace) if pace.bytes < BYTES_APART && time.saturating_sub(pace.time) < TIME_APART.as_micros() as u64 => {
             pace
         }
@@ -117,19 +125,19 @@ fn put_time(input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreE
     };
 
     pace.bytes += input.bytes();
-    change.put_as(PACE, &[], &pace)
+    tail.pace = Some(pace);
+    Ok(())
 }
 
 /// Adds the records of a batch to the open spans, and ends those that are full.
-fn put_spans(input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), StoreError> {
+fn put_spans(input: &ViewInput<'_>, change: &mut Change<'_>, tail: &mut Tail) -> Result<(), StoreError> {
     if input.added() == 0 {
         return Ok(());
     }
 
     let last = input.base() + input.added() - 1;
     let max_timestamp_ms = input.batch.max_timestamp_ms();
-    let mut open: [OpenSpan; SPAN_BYTES.len()] = change.get_as(OPEN_SPANS, &[])?.unwrap_or_default();
-    for (level, span) in open.iter_mut().enumerate() {
+    for (level, span) in tail.spans.iter_mut().enumerate() {
         span.bytes += input.bytes();
         span.max_timestamp_ms = span.max_timestamp_ms.max(max_timestamp_ms);
         if span.bytes >= SPAN_BYTES[level] {
@@ -137,7 +145,7 @@ fn put_spans(input: &ViewInput<'_>, change: &mut Change<'_>) -> Result<(), Store
             *span = OpenSpan::default();
         }
     }
-    change.put_as(OPEN_SPANS, &[], &open)
+    Ok(())
 }
 
 fn span_key(level: usize, last: Offset) -> Vec<u8> {
