@@ -1,7 +1,7 @@
 //! Leaders whose process ends, is suspended, or only seems to be gone, in a cluster in virtual time: which node leads
 //! next, and how soon.
 use corduroy_log::{
-    CLUSTER_TOPIC, Config, Consistency, LogError, NewRecord, NewTopic, NodeId,
+    CLUSTER_TOPIC, Config, Consistency, LogError, NewRecord, NewTopic, NodeId, Role,
     testing::{Sim, SimCluster, SimLink, rounds},
     world,
 };
@@ -611,4 +611,43 @@ fn leadership_is_not_transferred_to_a_suspended_node() {
             loaded.cluster.resume(paused);
         });
     }
+}
+
+/// The first founder dies at each step of its first election. At some of them the others have voted, but do not know the members yet.
+#[test]
+fn new_partition_starts_without_its_first_founder() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 3);
+        cluster.start().await;
+        let mut without_members = 0;
+
+        for step in 0..12 {
+            let topic = format!("new-{step}");
+            let new = NewTopic::new(&topic, 1);
+            let _creating = cluster.on(1, async |log| log.create_topic(new).await);
+            let info = |node| cluster.log(node)?.partition(&topic, 0).ok().map(|partition| partition.info());
+            let has_campaigned = |node: &NodeId| info(*node).is_some_and(|info| info.term > 0);
+            while !cluster.nodes().iter().any(has_campaigned) {
+                sim.sleep(MS / 10).await;
+            }
+
+            let first = cluster.nodes().into_iter().find(has_campaigned).unwrap();
+            sim.sleep(step * MS).await;
+            cluster.kill(first);
+            sim.sleep(100 * MS).await;
+            let has_only_voted = |node| info(node).is_some_and(|info| info.term > 0 && info.role == Role::Learner);
+            without_members += u32::from(cluster.running().into_iter().all(has_only_voted));
+
+            sim.sleep(5 * SECOND).await;
+            assert!(cluster.leader(&topic, 0).is_some(), "step {step}: two of three replicas run");
+            cluster.append(&topic, 0, vec![NewRecord::new("first")]).await.unwrap();
+
+            // Its own first entry is the same.
+            cluster.restart(first).await.unwrap();
+            sim.sleep(2 * SECOND).await;
+            assert_eq!(cluster.log(first).unwrap().partition(&topic, 0).unwrap().applied_offset(), 1, "step {step}");
+        }
+        assert!(without_members > 0, "no kill came between the votes and the first entry");
+    });
 }

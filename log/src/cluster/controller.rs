@@ -35,6 +35,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
+use tokio::sync::Notify;
 
 /// Pause before a failed registration is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
@@ -73,8 +74,22 @@ pub(crate) struct Controller {
     step: Mutex<&'static str>,
     damaged: Mutex<BTreeMap<PartitionId, DamagedPartition>>,
     stops: Arc<ServiceStops>,
+    unfounded: Arc<Unfounded>,
     /// Locked while partitions are opened and closed, and while `retention` works on the files of one.
     pub(super) files: tokio::sync::Mutex<()>,
+}
+
+/// The replicas that must be opened again, because they [miss their first entry](Partition::misses_first_entry).
+#[derive(Default)]
+struct Unfounded {
+    partitions: Mutex<BTreeSet<PartitionId>>,
+    added: Notify,
+}
+
+impl Unfounded {
+    fn partitions(&self) -> MutexGuard<'_, BTreeSet<PartitionId>> {
+        self.partitions.lock().expect("bookkeeping does not panic")
+    }
 }
 
 /// A partition that cannot be opened until one of its entries is repaired.
@@ -142,6 +157,7 @@ impl Controller {
             data: Mutex::new(data),
             step: Mutex::new("starting"),
             damaged: Mutex::default(),
+            unfounded: Arc::default(),
             stops: Arc::default(),
             files: tokio::sync::Mutex::default(),
         })
@@ -222,11 +238,13 @@ impl Controller {
         let mut resolved = 0;
         loop {
             let changed = self.map.wait(|map| (seen != Some(map.next)).then(|| self.view(map)));
-            let MapView { next, is_removed, plans } =
-                match world::select2(pin!(changed), pin!(self.repaired(resolved))).await {
-                    Select2::First(view) => view,
-                    Select2::Second(()) => self.view(&self.map.get()),
-                };
+            let must_open = async {
+                world::select2(pin!(self.repaired(resolved)), pin!(self.unfounded.added.notified())).await;
+            };
+            let MapView { next, is_removed, plans } = match world::select2(pin!(changed), pin!(must_open)).await {
+                Select2::First(view) => view,
+                Select2::Second(()) => self.view(&self.map.get()),
+            };
 
             // After a repair, all damaged partitions are tried again.
             let resolved_before = std::mem::replace(&mut resolved, self.host.wal.damage().resolved());
@@ -342,19 +360,20 @@ impl Controller {
         self.open_missing_partitions(plans, machines).await
     }
 
-    /// Passes the new plans to the open partitions. Closes partitions that have no plan, or must be opened again as forced.
+    /// Passes the new plans to the open partitions. Closes partitions that have no plan, or must be opened again.
     async fn update_open_partitions(&self, plans: &Plans) {
+        let unfounded = std::mem::take(&mut *self.unfounded.partitions());
         for partition in self.hosted.all() {
             let id = partition.id();
             match plans.get(&id) {
                 _ if id == PartitionId::CLUSTER => {}
-                Some(plan) if self.pending_force(id, plan).is_none() => {
+                Some(plan) if self.pending_force(id, plan).is_none() && !unfounded.contains(&id) => {
                     partition.set_order(&plan.order);
                     partition.set_followers_only(&plan.followers_only);
                     partition.set_deployment(&plan.deployment);
                 }
                 _ => {
-                    tracing::info!(partition = %partition.name(), "closing a partition that was deleted, moved away or forced");
+                    tracing::info!(partition = %partition.name(), "closing a partition that was deleted, has moved away or must start again");
                     self.hosted.remove(id);
                     partition.stop().await;
                     self.stops.remove(id);
@@ -427,6 +446,12 @@ impl Controller {
         }
 
         let Plan { topic, order, followers_only, founders, options, is_of_service, .. } = plan;
+        let is_founder = founders.contains(&self.host.node);
+        let log = self.host.wal.partition(id);
+        if is_founder && raft::has_only_voted(&log) {
+            raft::write_first_entry(&log, &founders).await.map_err(|error| Halt::DiskFailed(error.to_string()))?;
+        }
+
         let lacks_service = is_of_service && machine.is_none();
         let partition = Partition::open(self.host.clone(), id, topic, order, options, machine, lacks_service).await?;
         tracing::debug!(partition = %partition.name(), restored = partition.restored().map(|id| id.index), applied = partition.applied_offset(), replayed = partition.replayed(), "opened");
@@ -439,13 +464,19 @@ impl Controller {
             self.stops.watch(&partition);
         }
 
-        let is_founder = founders.contains(&self.host.node);
         if is_founder {
             partition.expect_founders(&founders);
         }
         self.hosted.insert(partition.clone());
         if is_founder {
-            drop(world::spawn(async move { partition.initialize(&founders).await }));
+            let unfounded = self.unfounded.clone();
+            drop(world::spawn(async move {
+                partition.initialize(&founders).await;
+                if partition.misses_first_entry().await {
+                    unfounded.partitions().insert(id);
+                    unfounded.added.notify_one();
+                }
+            }));
         }
         Ok(())
     }

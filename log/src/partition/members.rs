@@ -20,6 +20,8 @@ use std::{
 
 /// Time for a change of the members to be committed. A leader that was deposed may never learn the outcome.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
+/// How much earlier a founder starts a new group than the next one.
+const HEAD_START: Duration = Duration::from_secs(1);
 
 impl Partition {
     /// The replicas in the order of the plan: the preferred leader first.
@@ -56,7 +58,6 @@ impl Partition {
     ///
     /// All founders must pass the same list: each may write the first entry by itself, and that entry must be the same everywhere.
     pub(crate) async fn initialize(&self, founders: &[NodeId]) {
-        const HEAD_START: Duration = Duration::from_secs(1);
         let rank = founders.iter().position(|node| *node == self.core.host.node).unwrap_or(0);
         world::sleep(HEAD_START * rank as u32).await;
 
@@ -68,6 +69,16 @@ impl Partition {
         if let Err(error) = self.core.raft.initialize(members).await {
             tracing::debug!(partition = %self.name(), %error, "cannot initialize the Raft group");
         }
+    }
+
+    /// Whether this founder has voted for another one, but has not got the first entry in time. The other one may have died, and then no
+    /// replica can campaign. It must be opened again, with that entry.
+    pub(crate) async fn misses_first_entry(&self) -> bool {
+        let has_only_voted = || raft::has_only_voted(self.core.log.wal());
+        if has_only_voted() {
+            world::sleep(HEAD_START).await;
+        }
+        has_only_voted()
     }
 
     /// The last membership in this replica's log.

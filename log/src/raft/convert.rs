@@ -219,9 +219,10 @@ pub(crate) fn last_member(membership: &[u8]) -> Result<NodeId, InvalidMembership
     Ok(membership.nodes.into_iter().max().unwrap_or_default())
 }
 
-/// The encoded membership of a group with one member.
-pub(crate) fn sole_member(node: NodeId) -> Bytes {
-    encode_membership(&Membership::new_with_defaults(vec![BTreeSet::from([node])], [node]))
+/// The encoded membership of a group in which all members vote.
+pub(crate) fn membership_of(voters: &[NodeId]) -> Bytes {
+    let voters = BTreeSet::from_iter(voters.iter().copied());
+    encode_membership(&Membership::new_with_defaults(vec![voters.clone()], voters))
 }
 
 pub(crate) fn transfer_to_wire(request: &TransferLeaderRequest<TypeConfig>) -> pb::TransferLeader {

@@ -4,7 +4,7 @@
 //! soon as the entries are queued and readable from memory. The writer of the WAL tells openraft when they are synced.
 use super::{
     CommitClock,
-    convert::{EntryError, entry_from_wal, entry_to_wal, from_log_id, from_vote, sole_member, to_log_id, to_vote},
+    convert::{EntryError, entry_from_wal, entry_to_wal, from_log_id, from_vote, membership_of, to_log_id, to_vote},
     types::TypeConfig,
 };
 use crate::{
@@ -156,7 +156,7 @@ pub(crate) async fn become_sole_member(
 
     let first = log.last().map_or(0, |last| last.index + 1);
     let batches = batches.into_iter().map(|batch| (EntryKind::Batch, batch.bytes().clone()));
-    let contents = batches.chain([(EntryKind::Membership, sole_member(node))]);
+    let contents = batches.chain([(EntryKind::Membership, membership_of(&[node]))]);
     let entries = (first..).zip(contents).map(|(index, (kind, payload))| WalEntry {
         id: LogId { term, index },
         kind,
@@ -166,6 +166,21 @@ pub(crate) async fn become_sole_member(
     log.append(entries.collect(), Box::new(drop));
 
     log.save_committed(log.last());
+    log.flushed().await
+}
+
+/// Whether a replica has a vote, but has never had an entry. It does not know the members, so it cannot campaign. And openraft refuses to
+/// initialize it.
+pub(crate) fn has_only_voted(log: &PartitionLog) -> bool {
+    log.vote().is_some_and(|vote| vote.term > 0) && log.last().or(log.purged()).or(log.last_before_reset()).is_none()
+}
+
+/// Writes the entry with which openraft initializes a group of these founders. The log must be empty, and Raft must not be running.
+pub(crate) async fn write_first_entry(log: &PartitionLog, founders: &[NodeId]) -> io::Result<()> {
+    let payload = membership_of(founders);
+    let id = LogId { term: 0, index: 0 };
+    let entry = WalEntry { id, kind: EntryKind::Membership, crc: crc32c::crc32c(&payload), payload };
+    log.append(vec![entry], Box::new(drop));
     log.flushed().await
 }
 

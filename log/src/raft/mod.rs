@@ -26,7 +26,7 @@ pub(crate) use config::config;
 pub(crate) use convert::{InvalidMembership, last_member, wal_entry_from_wire, wal_entry_to_wire};
 pub(crate) use convert::{from_log_id, from_vote, to_append_request, to_log_id, to_vote, transfer_request};
 pub(crate) use convert::{heartbeat_request, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire};
-pub(crate) use log_store::{LogStore, become_sole_member};
+pub(crate) use log_store::{LogStore, become_sole_member, has_only_voted, write_first_entry};
 pub(crate) use network::{Network, StreamFloor};
 pub(crate) use state_machine::{StateMachine, to_snapshot};
 pub(crate) use types::{ApplyResult, Metrics, Raft, RaftConfig, TypeConfig};
