@@ -651,3 +651,29 @@ fn new_partition_starts_without_its_first_founder() {
         assert!(without_members > 0, "no kill came between the votes and the first entry");
     });
 }
+
+#[test]
+fn added_partition_gets_its_cursors_when_an_older_one_is_back() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, 3);
+        cluster.start().await;
+        cluster.create_topic(NewTopic { replication: Some(1), ..NewTopic::new(TOPIC, 1) }).await.unwrap();
+        let holder = cluster.await_leader(TOPIC, 0).await;
+        let other = holder % 3 + 1;
+        cluster.on(other, async |log| log.commit_cursor(TOPIC, 0, "mailer", 0, 0, "").await).await.unwrap().unwrap();
+
+        cluster.kill(holder);
+        sim.sleep(5 * SECOND).await;
+        cluster.on(other, async |log| log.add_partitions(TOPIC, 2).await).await.unwrap().unwrap();
+        let count_cursors = async || {
+            sim.sleep(15 * SECOND).await;
+            let cursors = cluster.on(other, async |log| log.cursors(TOPIC, 1, "", 10, Consistency::Linearizable).await);
+            cursors.await.unwrap().unwrap().len()
+        };
+        assert_eq!(count_cursors().await, 0);
+
+        cluster.restart(holder).await.unwrap();
+        assert_eq!(count_cursors().await, 1);
+    });
+}

@@ -8,20 +8,26 @@
 //! ```
 //!
 //! **Invariant**: between the two events, [`Log::cursor`] answers as if the cursors were committed. So a consumer that is faster
-//! than the commits misses nothing, also if the node that makes them dies.
+//! than the commits misses nothing, also if the node that makes them dies. The leader of the cluster map then finishes its work.
 use super::Log;
-use crate::{error::LogError, topic::Topic};
+use crate::{cluster::Map, error::LogError, id::PartitionId, topic::Topic, world};
 use corduroy_proto::{
     Consistency, Cursor,
     v1::{CursorsInherited, cluster_event::Event},
 };
-use futures::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
-use std::collections::BTreeSet;
+use futures::{
+    StreamExt as _, TryStreamExt as _,
+    future::{BoxFuture, join_all},
+    stream,
+};
+use std::{collections::BTreeSet, time::Duration};
 
 /// Cursors that one call reads.
 const PAGE: u32 = 1000;
 /// New partitions that get their cursors at the same time.
 const CONCURRENT_PARTITIONS: usize = 64;
+/// How long the node that has added partitions tries to give them their cursors, and the pause between later attempts.
+const INHERIT_TIME: Duration = Duration::from_secs(1);
 
 impl Log {
     /// Adds partitions until a topic has `total`. Works on any node, and succeeds if the topic has that many already.
@@ -34,8 +40,35 @@ impl Log {
     /// [`LogError::Unavailable`] or [`LogError::UnknownOutcome`]: the partitions may exist, so repeat the call.
     pub async fn add_partitions(&self, topic: &str, total: u32) -> Result<Topic, LogError> {
         let grown = Box::pin(self.controller().add_partitions(topic, total)).await?;
-        self.inherit_cursors(&grown).await?;
+        // An older partition may be down. The topic has grown all the same.
+        drop(world::timeout(INHERIT_TIME, self.inherit_cursors(&grown)).await);
         Ok(grown)
+    }
+
+    /// Gives added partitions the cursors that they still lack, while this node leads the cluster map. Runs until it is dropped.
+    pub(super) async fn finish_growths(self) {
+        let unfinished = |map: &Map| {
+            let growing = map.topics.iter().filter(|(_, plan)| plan.inherits_from.is_some());
+            Some(Vec::from_iter(growing.map(|(name, _)| name.clone()))).filter(|names| !names.is_empty())
+        };
+
+        loop {
+            let names = self.inner.map.wait(unfinished).await;
+            world::sleep(INHERIT_TIME).await;
+
+            let cluster = self.inner.hosted.partition(PartitionId::CLUSTER);
+            if cluster.is_some_and(|cluster| cluster.leader_term().is_some()) {
+                join_all(names.iter().map(|name| self.finish_growth(name))).await;
+            }
+        }
+    }
+
+    async fn finish_growth(&self, name: &str) {
+        if let Some(topic) = self.topic(name)
+            && let Err(error) = self.inherit_cursors(&topic).await
+        {
+            tracing::debug!(topic = name, %error, "added partitions cannot get their cursors yet");
+        }
     }
 
     /// The first partition of a topic that may still lack the cursors of the older ones.

@@ -96,6 +96,7 @@ impl Log {
         };
         let log = Log { inner: Arc::new(inner) };
         drop(world::spawn(log.clone().stop_at_halt()));
+        spawn_until_stopped(&log.inner.stopping, log.clone().finish_growths());
         Ok(log)
     }
 }
