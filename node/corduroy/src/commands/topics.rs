@@ -272,6 +272,11 @@ fn topic_row(topic: &TopicInfo) -> Vec<String> {
 
 async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -> Result<(), Failure> {
     let mut cluster = admin.cluster().await?;
+    if cluster.partitions.iter().all(|partition| partition.topic != name) {
+        // A node that is starting has a status, but may not know all topics. `find` waits for them.
+        find(admin, name).await?;
+        cluster = admin.cluster().await?;
+    }
     if let Some(warning) = show_unconfirmed_leaders(&mut cluster, name) {
         eprintln!("warning: {warning}");
     }
@@ -290,7 +295,7 @@ async fn describe(out: &mut Output, admin: &Admin, name: &str, format: Format) -
                 service: None,
                 retention: Retention::ALL,
             },
-            None => return Err(Failure::refused(format!("no topic named {name:?}"))),
+            None => find(admin, name).await?,
         },
     };
 

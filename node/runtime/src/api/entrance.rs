@@ -560,6 +560,15 @@ pub(crate) fn check_retention(topic: &str) -> Result<(), LogError> {
     if topic == crate::security::audit::TOPIC { Ok(()) } else { check_cursors(topic) }
 }
 
+/// Refuses to add partitions to a topic that clients can only read. For a service, the error has the remedy.
+pub(crate) fn check_growable(registry: &Registry, name: &str, total: u32) -> Result<(), LogError> {
+    let log = registry.log()?;
+    if let Some(topic) = log.topic(name).filter(|topic| topic.service.as_deref() == Some(name)) {
+        topic.check_growth(total, log.limits().partitions)?;
+    }
+    check_writable(registry, name)
+}
+
 /// Refuses topics that clients can only read. They cannot append to them, create them or delete them.
 pub(crate) fn check_writable(registry: &Registry, topic: &str) -> Result<(), LogError> {
     check_cursors(topic)?;

@@ -13,10 +13,11 @@ pub(super) fn of_deletion(cluster: &ClusterStatus, topic: &TopicInfo) -> String 
 pub(super) fn of_growth(topic: &TopicInfo, total: u32) -> Option<String> {
     let TopicInfo { name, partitions, .. } = topic;
     let is_fixed = topic.key_index || is_of_service(topic) || name.starts_with('_');
+    let retention = if topic.retention.bytes.is_some() { ". Its retention by size grows in proportion" } else { "" };
     (total > *partitions && !is_fixed).then(|| {
         format!(
             "{name} grows from {partitions} to {total} partitions, and cannot shrink again. Keys move to other partitions, so \
-             readers may get a key's new records before its old ones"
+             readers may get a key's new records before its old ones{retention}"
         )
     })
 }

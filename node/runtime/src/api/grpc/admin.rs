@@ -130,7 +130,7 @@ impl AdminApi {
             entrance::check_retention(&name).map_err(|error| self.status(&error))?;
         }
         if partitions > 0 {
-            entrance::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;
+            entrance::check_growable(self.shared.registry(), &name, partitions).map_err(|error| self.status(&error))?;
         }
         self.refresh_topic(&name).await?;
         entrance.check_recent().map_err(|error| self.status(&error))?;

@@ -276,7 +276,7 @@ async fn add_partitions(
 ) -> Result<StatusCode, Problem> {
     call.audit_object(&format!("{} partitions", request.partitions));
     let log = call.log()?;
-    entrance::check_writable(&call.services().registry, &name)?;
+    entrance::check_growable(&call.services().registry, &name, request.partitions)?;
     entrance::find_topic(log, &name).await?;
     call.entrance().check_recent()?;
 
