@@ -1,7 +1,7 @@
 //! The routes that document the HTTP API: the OpenAPI document, the same content as one self-contained HTML page, and a page for
 //! each kind of error (RFC 9457 problem).
 use super::{
-    Call, Json, Path, Routes, get, html as escaped,
+    Call, Path, Routes, get, html as escaped,
     openapi::Conventions,
     problem::{self, Problem, ProblemKind},
 };
@@ -9,6 +9,7 @@ use axum::{
     http::{HeaderMap, StatusCode, header},
     response::{Html, IntoResponse as _, Response},
 };
+use bytes::Bytes;
 use serde_json::{Map, Value};
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
@@ -31,21 +32,25 @@ pub(crate) fn routes() -> Routes {
 }
 
 async fn json(call: Call) -> Response {
-    Json(wait_for_document(&call).await).into_response()
+    ([(header::CONTENT_TYPE, "application/json")], with_document(&call, Bytes::clone).await).into_response()
 }
 
 async fn docs_page(call: Call, headers: HeaderMap) -> Html<String> {
     let scheme = if call.state().shared.guard().uses_https(&headers) { "https" } else { "http" };
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost:8000");
-    Html(page(wait_for_document(&call).await, &format!("{scheme}://{host}")))
+    let render = |json: &Bytes| {
+        let document = serde_json::from_slice(json).expect("the node has written it");
+        page(&document, &format!("{scheme}://{host}"))
+    };
+    Html(with_document(&call, render).await)
 }
 
-/// Anybody may request the whole document, and writing it takes a millisecond. So these requests are served one by one, with pauses.
-async fn wait_for_document(call: &Call) -> &Value {
+/// Anybody may request the whole document, and its page takes milliseconds. So these requests are served one by one, with pauses.
+async fn with_document<T>(call: &Call, answer: impl FnOnce(&Bytes) -> T) -> T {
     let document = &call.state().document;
     let _turn = document.turn.lock().await;
     tokio::time::sleep(Duration::from_millis(5)).await;
-    &document.json
+    answer(&document.json)
 }
 
 async fn problem_page(call: Call, Path(name): Path<String>) -> Result<Html<String>, Problem> {

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{config::ConfigError, program};
 use axum::http::{Method, StatusCode};
+use bytes::Bytes;
 use schemars::{
     Schema, SchemaGenerator,
     generate::{Contract, SchemaSettings},
@@ -130,7 +131,8 @@ fn without_null(mut schema: Value) -> Value {
 /// The OpenAPI document of a node.
 #[derive(Default)]
 pub(crate) struct Document {
-    pub(super) json: Value,
+    /// As text. A tree of values would take many times the memory.
+    pub(super) json: Bytes,
     /// Makes requests for the document wait in line, which limits their rate.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
@@ -334,7 +336,7 @@ impl<'k> DocumentBuilder<'k> {
         }
         self.json["components"]["schemas"] = schemas.into();
         rename_inputs(&mut self.json, &references);
-        Ok(Document { json: self.json, turn: Default::default() })
+        Ok(Document { json: self.json.to_string().into(), turn: Default::default() })
     }
 }
 
