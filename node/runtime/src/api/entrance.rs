@@ -611,10 +611,22 @@ pub(crate) async fn find_topic(log: &Log, name: &str) -> Result<Topic, LogError>
     }
 }
 
+/// Adds partitions until a topic has `total`, and waits for their leaders. An older partition may be down meanwhile.
+pub(crate) async fn add_partitions(log: &Log, name: &str, total: u32) -> Result<Topic, LogError> {
+    let before = log.partition_count(name).unwrap_or(0);
+    let grown = log.add_partitions(name, total).await?;
+    await_leaders_from(log, &grown, before).await;
+    Ok(grown)
+}
+
 /// Waits until this node knows the leaders of a new topic.
 pub(crate) async fn await_leaders(log: &Log, topic: &Topic) {
+    await_leaders_from(log, topic, 0).await;
+}
+
+async fn await_leaders_from(log: &Log, topic: &Topic, first: u32) {
     let began = Instant::now();
-    while (0..topic.partitions.len() as u32).any(|partition| lacks_leader(log, &topic.name, partition)) {
+    while (first..topic.partitions.len() as u32).any(|partition| lacks_leader(log, &topic.name, partition)) {
         if began.elapsed() > LEADER_TIMEOUT {
             return tracing::warn!(topic = %topic.name, after = ?LEADER_TIMEOUT, "a partition still has no leader");
         }

@@ -334,9 +334,7 @@ impl Session {
     pub fn add_partitions<'a>(&'a self, name: &'a str, total: u32) -> BoxFuture<'a, Result<(), LogError>> {
         let grow = async move {
             self.entrance().check_recent()?;
-            let grown = self.log().add_partitions(name, total).await?;
-            entrance::await_leaders(self.log(), &grown).await;
-            Ok::<(), LogError>(())
+            entrance::add_partitions(self.log(), name, total).await.map(drop)
         };
         Box::pin(self.record_change(format!("alter topic {name}: {total} partitions"), true, grow))
     }

@@ -138,9 +138,8 @@ impl AdminApi {
         let mut altered =
             Err(LogError::Invalid("nothing to change: set the partitions, the replication or the retention".into()));
         if partitions > 0 {
-            let grown = log.add_partitions(&name, partitions).await.map_err(|error| self.status(&error))?;
-            entrance::await_leaders(log, &grown).await;
-            altered = Ok(grown);
+            altered =
+                Ok(entrance::add_partitions(log, &name, partitions).await.map_err(|error| self.status(&error))?);
         }
         if replication > 0 {
             altered = Ok(log.set_replication(&name, replication).await.map_err(|error| self.status(&error))?);

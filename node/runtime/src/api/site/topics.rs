@@ -280,8 +280,7 @@ async fn add_partitions(
     entrance::find_topic(log, &name).await?;
     call.entrance().check_recent()?;
 
-    let grown = log.add_partitions(&name, request.partitions).await?;
-    entrance::await_leaders(log, &grown).await;
+    entrance::add_partitions(log, &name, request.partitions).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
