@@ -45,9 +45,7 @@ const BUSY_LOAD: usize = 5 * BACKLOG;
 /// A write is late after this many times its usual latency.
 const LATE: f64 = 1.4;
 /// A late write has also waited for a thread before its queue and after it, which nobody measures. So its delay counts this many times.
-const DELAY_FACTOR: f64 = 2.5;
-/// The same beside a name that keeps the threads of this node busy. Most of the delay is then outside the queue.
-const BUSY_DELAY_FACTOR: f64 = 4.0;
+const DELAY_FACTOR: u32 = 4;
 /// A pause lasts this many times the delay. It is more than once, because a write takes time before its queue and after its answer, too.
 const PAUSE_FACTOR: f64 = 1.4;
 
@@ -81,8 +79,8 @@ pub(super) enum Lane {
     Command,
     /// The wait of a read for a majority, or for another node. It is paced like a small write.
     Read,
-    /// The read of a page of records, or a search. It is load, because threads that nobody measures read the disk. It is never late, because pages
-    /// differ in size.
+    /// The read of a page of records, or a search. It is load, because threads that nobody measures read the disk. It is never late,
+    /// because pages differ in size.
     Page,
 }
 
@@ -122,8 +120,6 @@ struct Backlog {
     here: Option<Instant>,
     /// When it has last ended at this node.
     ended_here: Option<Instant>,
-    /// Until when the name is taken to keep the threads of this node busy.
-    busy_until: Instant,
     /// The time that it has lasted at this node since the last report.
     unreported: Duration,
     /// Until when it may last, by what is known of its past.
@@ -208,7 +204,6 @@ impl Writers {
         self.forget_backlogs(now);
 
         let backlog = self.backlogs.entry(name_hash).or_insert_with(|| Backlog::new(now));
-        backlog.busy_until = now + 2 * REPORT_INTERVAL;
         backlog.note_past(BUSY_LOAD, lasted, now, now);
         if backlog.here.is_none() {
             backlog.unreported = MAX_PAUSE.min(backlog.unreported + lasted);
@@ -283,7 +278,6 @@ impl Backlog {
             peak: 0,
             here: None,
             ended_here: None,
-            busy_until: before,
             unreported: Duration::ZERO,
             reported_until: before,
             unpaid: Duration::ZERO,
@@ -342,8 +336,7 @@ impl Backlog {
         self.count_here(now);
         self.unpaid = self.unpaid.min(now.saturating_duration_since(late_since) + 2 * REPORT_INTERVAL);
 
-        let factor = if now < self.busy_until { BUSY_DELAY_FACTOR } else { DELAY_FACTOR };
-        let delay = now.saturating_duration_since(late_since.max(self.charged_until)).mul_f64(factor);
+        let delay = now.saturating_duration_since(late_since.max(self.charged_until)) * DELAY_FACTOR;
         if !delay.is_zero() {
             self.charged_until = now;
             let paid = self.pay(delay, now);

@@ -153,9 +153,9 @@ fn name_earns_no_credit_while_it_delays_nobody() {
 
     for millis in (5000..=5600).step_by(60) {
         let light = writers.begin(1, Lane::Append, 100, at(millis));
-        writers.finish(light, at(millis + 16));
+        writers.finish(light, at(millis + 10));
     }
-    assert!(!writers.pause(2, at(5616)).is_zero());
+    assert!(!writers.pause(2, at(5610)).is_zero());
 }
 
 #[test]
@@ -176,23 +176,4 @@ fn name_that_computes_at_another_node_pauses_if_a_write_is_late() {
         }
         assert_eq!(!nodes[1].pause(2, now).is_zero(), is_late);
     }
-}
-
-#[test]
-fn delay_costs_more_at_the_node_that_the_name_keeps_busy() {
-    let began = Instant::now();
-    let at = |millis| began + MILLISECOND * millis;
-
-    let paid_at = |busy_node: usize| {
-        let mut nodes: [Writers; 3] = Default::default();
-        let flight = nodes[0].begin(1, Lane::Append, 0, at(90));
-        for millis in [50, 100] {
-            nodes[busy_node].note_busy(2, REPORT_INTERVAL, at(millis));
-            exchange_reports(&mut nodes, at(millis));
-        }
-
-        nodes[0].finish(flight, at(110));
-        nodes[0].backlogs[&2].debt.paid_at
-    };
-    assert!(paid_at(0) > paid_at(1) + 20 * MILLISECOND);
 }
