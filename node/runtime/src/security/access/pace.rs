@@ -3,7 +3,8 @@
 //! A limit on what is in progress is not enough. One batch of 4 MiB, sent again and again, is always ahead of a client that sends
 //! one small append at a time. That client gets its throughput back only if the other one rests.
 //!
-//! A *backlog* is a large load of one name: writes or reads in flight, or a large part of the processor time.
+//! A *backlog* is a large load of one name: writes or reads in flight, or a large part of the processor time. Each node adds the load
+//! that the others have reported, so a name cannot avoid a backlog by spreading its writes.
 //!
 //! All replicas write the records of a name, so it delays the clients of other nodes, too. Each node decides for its own clients:
 //!
@@ -18,10 +19,11 @@
 //!
 //! **Invariant**: a name pays for the delay of others only with time in which it had a backlog, and only once, however many have
 //! waited. So it never pauses for longer than [`PAUSE_FACTOR`] times its backlog.
+use corduroy_log::NodeId;
 use corduroy_proto::runtime as pb;
 use std::{
     collections::HashMap,
-    mem::take,
+    mem::{replace, take},
     time::{Duration, Instant},
 };
 
@@ -100,21 +102,30 @@ pub(super) struct Writers {
     writers: HashMap<u64, Writer>,
     /// Those that have a backlog, or have had one lately. They are few, and each answer looks at all of them.
     backlogs: HashMap<u64, Backlog>,
+    elsewhere: LoadsElsewhere,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Writer {
     /// Bytes in flight.
     load: usize,
+    /// The sum of load times duration, in byte-seconds, from the last report until `summed_until`.
+    load_sum: f64,
+    summed_until: Instant,
+    reported_at: Instant,
     /// For each lane, its latency when no heavier name delays it. Zero until it is known, so a name that
     /// arrives beside a flood gets a pause in which to measure it.
     usual: [Duration; 5],
 }
 
+/// The mean loads in the last report of each other node, and when it arrived.
+#[derive(Debug, Default)]
+struct LoadsElsewhere(Vec<(NodeId, Instant, HashMap<u64, u64>)>);
+
 /// The backlog of one name, at this node or at others.
 #[derive(Debug)]
 struct Backlog {
-    /// The highest load at one node since it last began.
+    /// The highest load since it last began.
     peak: usize,
     /// While it lasts at this node: until when that time is counted.
     here: Option<Instant>,
@@ -154,12 +165,13 @@ impl Writers {
     /// Notes that a write goes to its queue.
     pub(super) fn begin(&mut self, name_hash: u64, lane: Lane, bytes: usize, now: Instant) -> Flight {
         let load = bytes.max(MIN_WRITE_LOAD);
-        let writer = self.writers.entry(name_hash).or_default();
-        writer.load += load;
+        let writer = self.writers.entry(name_hash).or_insert_with(|| Writer::new(now));
+        writer.set_load(writer.load + load, now);
 
-        if writer.load >= BACKLOG {
+        let total = writer.load + self.elsewhere.of(name_hash, now);
+        if total >= BACKLOG {
             let backlog = self.backlogs.entry(name_hash).or_insert_with(|| Backlog::new(now));
-            backlog.grow(writer.load, now);
+            backlog.grow(total, now);
             backlog.here.get_or_insert(now);
         }
         Flight { name_hash, lane, load, began: now }
@@ -169,10 +181,11 @@ impl Writers {
     pub(super) fn finish(&mut self, Flight { name_hash, lane, load, began }: Flight, now: Instant) {
         let Some(writer) = self.writers.get_mut(&name_hash) else { return };
         let usual = &mut writer.usual[lane as usize];
+        let elsewhere = self.elsewhere.of(name_hash, now);
 
         // The last write of a large batch is not a light one.
         let own_backlog = self.backlogs.get(&name_hash).filter(|backlog| backlog.end(now) > began);
-        let own_load = own_backlog.map_or(0, |backlog| backlog.peak).max(writer.load);
+        let own_load = own_backlog.map_or(0, |backlog| backlog.peak).max(writer.load + elsewhere);
 
         let late_since = began + usual.mul_f64(LATE);
         let mut is_undisturbed = true;
@@ -188,8 +201,8 @@ impl Writers {
             *usual = next_usual(*usual, latency);
         }
 
-        writer.load -= load;
-        if writer.load < BACKLOG
+        writer.set_load(writer.load - load, now);
+        if (writer.load == 0 || writer.load + elsewhere < BACKLOG)
             && let Some(backlog) = self.backlogs.get_mut(&name_hash).filter(|backlog| backlog.here.is_some())
         {
             backlog.count_here(now);
@@ -212,7 +225,10 @@ impl Writers {
     }
 
     /// The next report to the other nodes. It has backlogs that have just ended, too, because they may still be charged.
-    pub(super) fn report(&mut self, now: Instant) -> pb::Backlogs {
+    pub(super) fn report(&mut self, node: NodeId, now: Instant) -> pb::Backlogs {
+        let loads = self.writers.iter_mut().map(|(&name_hash, writer)| (name_hash, writer.take_mean_load(now)));
+        let loads = loads.filter(|(_, load)| *load >= MIN_WRITE_LOAD as u64).collect();
+
         let backlogs = self.backlogs.iter_mut().filter_map(|(&name_hash, backlog)| {
             backlog.count_here(now);
             let ended = now.saturating_duration_since(backlog.here.or(backlog.ended_here)?);
@@ -223,12 +239,13 @@ impl Writers {
                 ended_micros: ended.as_micros() as u32,
             })
         });
-        pb::Backlogs { backlogs: backlogs.collect() }
+        pb::Backlogs { backlogs: backlogs.collect(), node, loads }
     }
 
     /// Takes the report of another node, and returns the pauses that its names owe the clients of this one.
     pub(super) fn answer(&mut self, report: &pb::Backlogs, now: Instant) -> pb::Pauses {
         self.forget_backlogs(now);
+        self.elsewhere.note(report, now);
 
         let pauses = report.backlogs.iter().filter_map(|reported| {
             let backlog = self.backlogs.entry(reported.name_hash).or_insert_with(|| Backlog::new(now));
@@ -264,6 +281,41 @@ impl Writers {
     }
 }
 
+impl Writer {
+    fn new(now: Instant) -> Self {
+        Writer { load: 0, load_sum: 0.0, summed_until: now, reported_at: now, usual: Default::default() }
+    }
+
+    fn set_load(&mut self, load: usize, now: Instant) {
+        self.load_sum += self.load as f64 * now.saturating_duration_since(self.summed_until).as_secs_f64();
+        self.summed_until = now;
+        self.load = load;
+    }
+
+    /// Its mean load since the last call.
+    fn take_mean_load(&mut self, now: Instant) -> u64 {
+        self.set_load(self.load, now);
+        let interval = now.saturating_duration_since(replace(&mut self.reported_at, now)).max(REPORT_INTERVAL);
+        (take(&mut self.load_sum) / interval.as_secs_f64()) as u64
+    }
+}
+
+impl LoadsElsewhere {
+    /// A report counts this long. The next one may be late.
+    const VALID_FOR: Duration = REPORT_INTERVAL.saturating_mul(2);
+
+    fn note(&mut self, report: &pb::Backlogs, now: Instant) {
+        self.0.retain(|(node, arrived, _)| *node != report.node && now < *arrived + Self::VALID_FOR);
+        self.0.push((report.node, now, report.loads.clone()));
+    }
+
+    /// The load of a name at all other nodes.
+    fn of(&self, name_hash: u64, now: Instant) -> usize {
+        let recent = self.0.iter().filter(|(_, arrived, _)| now < *arrived + Self::VALID_FOR);
+        recent.filter_map(|(_, _, loads)| loads.get(&name_hash)).sum::<u64>() as usize
+    }
+}
+
 /// The usual latency after one more sample. It falls fast and rises slowly, so that a flood or an election does not become usual.
 fn next_usual(usual: Duration, latency: Duration) -> Duration {
     let weight = if latency < usual || usual.is_zero() { 0.125 } else { 0.01 };
@@ -295,7 +347,7 @@ impl Backlog {
         if self.here.is_some() { now } else { end.min(now) }
     }
 
-    /// Notes that one node has this load.
+    /// Notes that the name has this load.
     fn grow(&mut self, load: usize, now: Instant) {
         self.peak = if self.end(now) < now { load } else { self.peak.max(load) };
     }

@@ -1,6 +1,6 @@
 //! Runs the decisions of [`pace`](super::pace): makes writes wait, and exchanges reports with the other nodes.
 //!
-//! A node sends reports only while one of its clients has a backlog. A report that is lost is not repeated: the next one replaces it.
+//! A node sends reports only while its clients cause a load. A report that is lost is not repeated: the next one replaces it.
 use super::pace::{Flight, Lane, MAX_PAUSE, REPORT_INTERVAL, Writers};
 use corduroy_log::{Log, NodeId};
 use corduroy_proto::runtime::{self as pb, service_call};
@@ -18,7 +18,7 @@ pub(crate) struct Pacer(Arc<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     writers: Mutex<Writers>,
-    /// Notified when a backlog may have begun, so that an idle node needs no timer.
+    /// Notified when a load may have begun, so that an idle node needs no timer.
     written: Notify,
 }
 
@@ -72,8 +72,8 @@ impl Pacer {
     pub(crate) async fn report(&self, log: &Log) {
         loop {
             sleep(REPORT_INTERVAL).await;
-            let report = self.writers().report(Instant::now());
-            if report.backlogs.is_empty() {
+            let report = self.writers().report(log.node(), Instant::now());
+            if report.backlogs.is_empty() && report.loads.is_empty() {
                 self.0.written.notified().await;
                 continue;
             }

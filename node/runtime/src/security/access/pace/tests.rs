@@ -11,17 +11,20 @@ struct Client {
     writes: usize,
     /// Its own pause after their answers.
     interval: Duration,
+    /// The time that each write takes besides that for its bytes, as a command does.
+    work: Duration,
     name_hash: u64,
     node: usize,
 }
 
-const SEQUENTIAL: Client = Client { bytes: 100, writes: 1, interval: Duration::ZERO, name_hash: 1, node: 0 };
+const SEQUENTIAL: Client =
+    Client { bytes: 100, writes: 1, interval: Duration::ZERO, work: Duration::ZERO, name_hash: 1, node: 0 };
 const BULK: Client = Client { bytes: 4 * MIB, name_hash: 2, ..SEQUENTIAL };
 
 /// Each node reports to the others, and takes their answers.
 fn exchange_reports(nodes: &mut [Writers; 3], now: Instant) {
     for from in 0..3 {
-        let report = nodes[from].report(now);
+        let report = nodes[from].report(from as NodeId, now);
         for to in (0..3).filter(|to| *to != from) {
             let pauses = nodes[to].answer(&report, now);
             nodes[from].note_pauses(&pauses, now);
@@ -44,12 +47,14 @@ fn run(clients: &[Client]) -> Vec<f64> {
 
         let mut flights = Vec::new();
         let mut total = 0;
-        for Client { bytes, writes, name_hash, node, .. } in writing.iter().map(|&i| clients[i]) {
+        let mut total_work = Duration::ZERO;
+        for Client { bytes, writes, work, name_hash, node, .. } in writing.iter().map(|&i| clients[i]) {
             flights.extend((0..writes).map(|_| (node, nodes[node].begin(name_hash, Lane::Append, bytes, now))));
             total += writes * bytes;
+            total_work += work * writes as u32;
         }
 
-        now += MILLISECOND + MILLISECOND.mul_f64(5.0 * total as f64 / MIB as f64);
+        now += MILLISECOND + total_work + MILLISECOND.mul_f64(5.0 * total as f64 / MIB as f64);
         while next_report < now {
             exchange_reports(&mut nodes, next_report);
             next_report += REPORT_INTERVAL;
@@ -91,6 +96,35 @@ fn name_that_writes_to_all_nodes_pauses_at_all_of_them() {
     let [first, second, third] = [0, 1, 2].map(|node| Client { node, ..BULK });
     let kept = run(&[SEQUENTIAL, first, second, third])[0] / run(&[SEQUENTIAL])[0];
     assert!(kept > 0.5, "{kept}");
+}
+
+#[test]
+fn small_loads_at_several_nodes_add_up_to_a_backlog() {
+    let light = Client { bytes: ROUND_LOAD, ..SEQUENTIAL };
+    let spread = [0, 1, 2].map(|node| Client { node, work: MILLISECOND, name_hash: 2, ..light });
+
+    let together = run(&[&[light], &spread[..]].concat());
+    let of_light = together[0] / run(&[light])[0];
+    let of_spread = together[1] / run(&spread)[0];
+    assert!(of_light > 0.5 && of_spread > 0.3, "{of_light}, {of_spread}");
+}
+
+#[test]
+fn sequential_writes_to_all_nodes_in_turn_are_no_backlog() {
+    let mut now = Instant::now();
+    let mut nodes: [Writers; 3] = Default::default();
+
+    for write in 0..1000 {
+        let node = &mut nodes[write % 3];
+        let flight = node.begin(1, Lane::Append, ROUND_LOAD, now);
+        now += MILLISECOND;
+        node.finish(flight, now);
+
+        if write % 50 == 49 {
+            exchange_reports(&mut nodes, now);
+        }
+        assert!(nodes.iter().all(|node| node.backlogs.is_empty()));
+    }
 }
 
 #[test]
