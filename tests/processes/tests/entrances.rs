@@ -52,6 +52,8 @@ enum Action {
     DeleteCursor {
         name: &'static str,
     },
+    /// With a linearizable read.
+    ListCursors,
 }
 
 /// The name of the error, or the number of records that were read. `None`: the entrance cannot send such a request.
@@ -162,11 +164,35 @@ fn cases() -> Vec<Case> {
         case("commit without the right to read", commit("eve", 3), REFUSED).by_stranger(),
         case("commit a cursor beyond the 1000 of one name", commit("eve/more", 0), REFUSED).at("other").by_stranger(),
         case("commit the cursor of another name", commit("eve", 3), REFUSED).except(&[(Embedded, "cursor at 3")]),
+        case("list cursors", Action::ListCursors, "no change"),
         case("delete a cursor", Action::DeleteCursor { name: OWNER }, DELETED),
         case("delete a cursor without the right to read", Action::DeleteCursor { name: "eve" }, REFUSED).by_stranger(),
         case("delete the cursor of another name", Action::DeleteCursor { name: "eve" }, REFUSED)
             .except(&[(Embedded, DELETED)]),
     ]
+}
+
+/// The kinds of load that the requests of this suite cause.
+const PACED_KINDS: [&str; 4] = ["append", "cursor", "read", "page"];
+
+fn paced_operations(node: &TestNode, kind: &str) -> u64 {
+    node.metric(&format!(r#"corduroy_paced_operations_total{{node="1",kind="{kind}"}}"#))
+}
+
+/// Checks that a request that was carried out has counted as load of its sender. Embedded code has no share.
+fn check_load(entrance: Entrance, action: &Action, read: usize, before: &Observation, after: &Observation) {
+    let kinds = PACED_KINDS.iter().zip(before.paced.iter().zip(after.paced));
+    let counted = Vec::from_iter(kinds.filter(|(_, (before, after))| after > **before).map(|(kind, _)| *kind));
+
+    let expected = match action {
+        _ if entrance == Entrance::Embedded => return assert!(counted.is_empty(), "embedded code: {counted:?}"),
+        Action::Append { .. } => "append",
+        Action::Read { .. } if read == 0 => return,
+        Action::Read { .. } => "page",
+        Action::ListCursors => "read",
+        Action::Commit { .. } | Action::DeleteCursor { .. } => "cursor",
+    };
+    assert!(counted.contains(&expected), "{entrance:?} has counted {counted:?}, but no {expected}");
 }
 
 /// What the log and its metrics say of a topic.
@@ -177,6 +203,8 @@ struct Observation {
     log_bytes: u64,
     appended_records: u64,
     read_records: u64,
+    /// The operations of each of the [`PACED_KINDS`].
+    paced: [u64; 4],
 }
 
 async fn observe(node: &TestNode, topic: &str) -> Observation {
@@ -186,6 +214,7 @@ async fn observe(node: &TestNode, topic: &str) -> Observation {
         log_bytes: 0,
         appended_records: node.metric("corduroy_append_records_total"),
         read_records: node.metric("corduroy_read_records_total"),
+        paced: PACED_KINDS.map(|kind| paced_operations(node, kind)),
     };
     for partition in
         (0..4).filter_map(|number| node.log().partition(topic, number).ok()).filter(|_| topic != "_cluster")
@@ -209,6 +238,9 @@ fn describe(
     assert_eq!(after.appended_records - before.appended_records, appended, "{entrance:?} counts appends");
     let sent = answer.as_ref().map_or(0, |read| if entrance == Entrance::Embedded { 0 } else { *read as u64 });
     assert_eq!(after.read_records - before.read_records, sent, "{entrance:?} counts reads");
+    if let Ok(read) = answer {
+        check_load(entrance, &request.action, *read, before, after);
+    }
 
     let grown = (0..after.ends.len()).filter(|partition| after.ends[*partition] > before.ends[*partition]);
     match (answer, &request.action) {

@@ -36,6 +36,7 @@ pub(crate) async fn render(monitor: &Monitor, status: NodeStatusResponse, of_pro
     }
     report_conditions(ClusterReport::of_node(status, seen, unix_micros(now)).health(), &to);
     report_services(monitor.registry(), &to);
+    monitor.registry().pacer.report_metrics(&to);
 
     metrics::with_local_recorder(&*current, || {
         #[cfg(target_os = "linux")]

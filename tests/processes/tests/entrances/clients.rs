@@ -137,6 +137,7 @@ impl TestNode {
                     log.commit_cursor(topic, FILLED, name, offset, 0, &metadata).await.map(|_| 0)
                 }
                 Action::DeleteCursor { name } => log.delete_cursor(topic, FILLED, name).await.map(|()| 0),
+                Action::ListCursors => log.cursors(topic, FILLED, "", 10, Consistency::Linearizable).await.map(|_| 0),
             }
         };
         answer.await.map_err(|error| format!("`{}`", format!("{error:?}").split(['(', ' ']).next().unwrap()))
@@ -182,6 +183,10 @@ impl TestNode {
                 let request = v1::CursorRequest { topic, partition: FILLED, name: name.into(), ..Default::default() };
                 client.delete_cursor(request).await.map(|_| 0)
             }
+            Action::ListCursors => {
+                let request = v1::ListCursorsRequest { topic, partition: FILLED, ..Default::default() };
+                client.list_cursors(request).await.map(|_| 0)
+            }
         };
         answer.map_err(|status| format!("`{}`", status.get_details_error_info().unwrap().reason))
     }
@@ -201,6 +206,7 @@ impl TestNode {
                 Some(json!({ "offset": offset, "metadata": metadata })),
             ),
             Action::DeleteCursor { name } => ("DELETE", format!("partitions/{FILLED}/cursors/{name}"), None),
+            Action::ListCursors => ("GET", format!("partitions/{FILLED}/cursors"), None),
         };
 
         let path = format!("/_corduroy/topics/{topic}/{path}");
@@ -229,6 +235,10 @@ impl TestNode {
                 let response =
                     client.ask(kafka::OffsetDelete { group: name.into(), topics: only(topic, FILLED) }).await;
                 (response.topics.first().map_or(response.error, |topic| topic.partitions[0].error), 0)
+            }
+            Action::ListCursors => {
+                let topics = Some(only(topic, FILLED));
+                (client.ask(kafka::OffsetFetch { group: OWNER.into(), topics, requires_stable: false }).await.error, 0)
             }
         };
         Some(if code == Code::NONE { Ok(read) } else { Err(format!("`{}`", name_of(code))) })
@@ -264,6 +274,7 @@ impl TestNode {
                 command.args(["cursors", "set", &filled, name, &offset.to_string()])
             }
             Action::DeleteCursor { name } => command.args(["cursors", "delete", &filled, name, "--yes"]),
+            Action::ListCursors => command.args(["cursors", "list", &filled]),
             _ => return None,
         };
 

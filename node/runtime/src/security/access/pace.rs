@@ -86,6 +86,23 @@ pub(super) enum Lane {
     Page,
 }
 
+impl Lane {
+    pub(super) const ALL: [Lane; 5] = [Lane::Append, Lane::Cursor, Lane::Command, Lane::Read, Lane::Page];
+
+    pub(super) fn as_str(self) -> &'static str {
+        ["append", "cursor", "command", "read", "page"][self as usize]
+    }
+}
+
+/// What a node has paced since its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Totals {
+    /// For each lane.
+    pub operations: [u64; Lane::ALL.len()],
+    /// The sum of the pauses of all names, sampled at each report.
+    pub paused: Duration,
+}
+
 /// A write that has no answer yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flight {
@@ -103,6 +120,7 @@ pub(super) struct Writers {
     /// Those that have a backlog, or have had one lately. They are few, and each answer looks at all of them.
     backlogs: HashMap<u64, Backlog>,
     elsewhere: LoadsElsewhere,
+    totals: Totals,
 }
 
 #[derive(Debug)]
@@ -115,7 +133,7 @@ struct Writer {
     reported_at: Instant,
     /// For each lane, its latency when no heavier name delays it. Zero until it is known, so a name that
     /// arrives beside a flood gets a pause in which to measure it.
-    usual: [Duration; 5],
+    usual: [Duration; Lane::ALL.len()],
 }
 
 /// The mean loads in the last report of each other node, and when it arrived.
@@ -164,6 +182,8 @@ impl Writers {
 
     /// Notes that a write goes to its queue.
     pub(super) fn begin(&mut self, name_hash: u64, lane: Lane, bytes: usize, now: Instant) -> Flight {
+        self.totals.operations[lane as usize] += 1;
+
         let load = bytes.max(MIN_WRITE_LOAD);
         let writer = self.writers.entry(name_hash).or_insert_with(|| Writer::new(now));
         writer.set_load(writer.load + load, now);
@@ -226,6 +246,10 @@ impl Writers {
 
     /// The next report to the other nodes. It has backlogs that have just ended, too, because they may still be charged.
     pub(super) fn report(&mut self, node: NodeId, now: Instant) -> pb::Backlogs {
+        let is_local = |backlog: &&Backlog| backlog.here.or(backlog.ended_here).is_some();
+        let paused = self.backlogs.values().filter(is_local).filter(|backlog| now < backlog.paused_until);
+        self.totals.paused += REPORT_INTERVAL * paused.count() as u32;
+
         let loads = self.writers.iter_mut().map(|(&name_hash, writer)| (name_hash, writer.take_mean_load(now)));
         let loads = loads.filter(|(_, load)| *load >= MIN_WRITE_LOAD as u64).collect();
 
@@ -267,6 +291,10 @@ impl Writers {
                 backlog.paused_until = backlog.paused_until.max(now + pause);
             }
         }
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        self.totals
     }
 
     fn forget_backlogs(&mut self, now: Instant) {

@@ -2,7 +2,8 @@
 //!
 //! A node sends reports only while its clients cause a load. A report that is lost is not repeated: the next one replaces it.
 use super::pace::{Flight, Lane, MAX_PAUSE, REPORT_INTERVAL, Writers};
-use corduroy_log::{Log, NodeId};
+use crate::telemetry::catalog::{CLIENT_PAUSES, PACED_OPERATIONS};
+use corduroy_log::{Log, NodeId, telemetry::Recorder};
 use corduroy_proto::runtime::{self as pb, service_call};
 use prost::Message as _;
 use std::{
@@ -61,6 +62,14 @@ impl Pacer {
     /// See [`Writers::forget`].
     pub(super) fn forget(&self, name_hash: u64) {
         self.writers().forget(name_hash);
+    }
+
+    pub(crate) fn report_metrics(&self, to: &Recorder) {
+        let totals = self.writers().totals();
+        for lane in Lane::ALL {
+            to.counter(&PACED_OPERATIONS, &[lane.as_str()]).absolute(totals.operations[lane as usize]);
+        }
+        to.counter(&CLIENT_PAUSES, &[]).absolute(totals.paused.as_secs());
     }
 
     /// Answers the report of another node.

@@ -179,6 +179,23 @@ fn write_that_hangs_is_charged_only_for_the_time_of_the_backlog() {
 }
 
 #[test]
+fn pause_is_counted_at_the_node_of_the_name() {
+    let began = Instant::now();
+    let mut nodes: [Writers; 3] = Default::default();
+    let heavy = nodes[0].begin(2, Lane::Append, MIB, began);
+    let light = nodes[0].begin(1, Lane::Append, 100, began);
+
+    let now = began + 250 * MILLISECOND;
+    nodes[0].finish(heavy, now);
+    nodes[0].finish(light, now);
+    let pause = nodes[0].pause(2, now);
+    (0..20).for_each(|report| exchange_reports(&mut nodes, now + REPORT_INTERVAL * report));
+
+    assert!(pause >= MIN_PAUSE && nodes[0].totals().paused.abs_diff(pause) <= REPORT_INTERVAL, "{pause:?}");
+    assert_eq!(nodes[1].totals().paused, Duration::ZERO);
+}
+
+#[test]
 fn name_earns_no_credit_while_it_delays_nobody() {
     let began = Instant::now();
     let at = |millis| began + MILLISECOND * millis;
