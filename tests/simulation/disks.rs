@@ -1,7 +1,7 @@
 //! Slow, stuck, full and read-only disks in a cluster in virtual time: which nodes lead, which appends are refused, and
 //! that no acknowledged record is lost.
 use corduroy_log::{
-    Config, Consistency, Halt, Limits, LogError, NewRecord, NewTopic, NodeId,
+    Config, Consistency, Halt, Limits, Log, LogError, NewRecord, NewTopic, NodeId,
     testing::{Sim, SimCluster, rounds},
     wal::Space,
     world,
@@ -423,5 +423,37 @@ fn leader_with_a_read_only_disk_halts_and_others_take_over() {
         cluster.start_node(leader).await;
         cluster.wait("the restarted node is ready", || cluster.is_ready(leader)).await;
         cluster.check().await;
+    });
+}
+
+#[test]
+fn reader_of_one_record_reads_little_from_the_disk() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = SimCluster::with_config(&sim, 1, |config| config.limits.hot_tail_bytes = 16 << 10);
+        cluster.start().await;
+        cluster.create_topic(NewTopic::new(TOPIC, 1)).await.unwrap();
+        for _ in 0..1500 {
+            cluster.append(TOPIC, 0, vec![NewRecord::new(vec![7; 100])]).await.unwrap();
+        }
+
+        let read_bytes = || sim.node_stats(1).read_bytes;
+        let read_page = async |records| {
+            let read =
+                async move |log: Log| log.partition(TOPIC, 0)?.read(100, 1 << 20, records, Consistency::Stale).await;
+            let before = read_bytes();
+            assert_eq!(cluster.on(1, read).await.unwrap().unwrap().records.len(), records as usize);
+            read_bytes() - before
+        };
+        let of_many = read_page(1000).await;
+        let of_one = read_page(1).await;
+
+        let before = read_bytes();
+        cluster.on(1, async |log| log.subscribe(TOPIC, 0, 100)?.next().await).await.unwrap().unwrap();
+        let of_subscription = read_bytes() - before;
+
+        for bytes in [of_one, of_subscription] {
+            assert!(bytes > 0 && 4 * bytes < of_many, "{of_one} and {of_subscription} of {of_many}");
+        }
     });
 }

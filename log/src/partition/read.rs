@@ -25,10 +25,14 @@ use openraft::{
     EntryPayload, LinearizerOption,
     error::{LinearizableReadError, RaftError},
 };
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{iter::successors, ops::Range, sync::Arc, time::Duration};
 
 /// Approximate bytes of entries to read at once.
 pub(super) const READ_CHUNK: u64 = 256 << 10;
+/// The first chunk of a page has this many bytes for each record that fits into it.
+const BYTES_PER_RECORD: u64 = 256;
+/// A reader that begins with few bytes reads this many times more at each step.
+pub(super) const GROWTH: u64 = 4;
 /// Pause between attempts to find a leader.
 const LEADER_POLL: Duration = Duration::from_millis(10);
 
@@ -96,6 +100,13 @@ impl Page {
     /// The offset after the last record taken.
     fn end(&self) -> Offset {
         self.offset + self.records.len() as u64
+    }
+
+    /// The bytes of entries to read at each step. A small page begins with few, because a whole chunk can have thousands of entries.
+    fn chunks(&self) -> impl Iterator<Item = u64> + use<> {
+        let expected = self.max_bytes.min(BYTES_PER_RECORD.saturating_mul(self.max_records as u64));
+        let first = expected.clamp(BYTES_PER_RECORD, READ_CHUNK);
+        successors(Some(first), |chunk| Some(READ_CHUNK.min(GROWTH * chunk)))
     }
 
     fn is_full(&self) -> bool {
@@ -278,8 +289,12 @@ impl Core {
         };
         page.resume = Some(at);
 
-        while at.offset < end && !page.is_full() {
-            for entry in self.entries_for(page.end(), at, READ_CHUNK).await? {
+        for chunk in page.chunks() {
+            if at.offset >= end || page.is_full() {
+                break;
+            }
+
+            for entry in self.entries_for(page.end(), at, chunk).await? {
                 if let Some(batch) = &entry.batch {
                     let taken = page.take(batch, entry.base, entry.added);
                     taken.map_err(|error| self.damaged(error.to_string()))?;
@@ -420,8 +435,9 @@ impl Core {
 
         let mut batches = Vec::new();
         let mut bytes = 0;
+        let mut chunk = max_bytes.max(1);
         while at.offset < end && (batches.is_empty() || bytes < max_bytes) {
-            for entry in self.entries_for(offset.max(at.offset), at, max_bytes.saturating_sub(bytes).max(1)).await? {
+            for entry in self.entries_for(offset.max(at.offset), at, chunk).await? {
                 at = entry.end();
                 if let AppliedEntry { batch: Some(batch), base, added, .. } = entry
                     && added > 0
@@ -429,8 +445,17 @@ impl Core {
                 {
                     bytes += batch.bytes().len() as u64;
                     batches.push(PlacedBatch { base, batch });
+                    if bytes >= max_bytes {
+                        break;
+                    }
                 }
             }
+
+            // Many entries may lie before the first batch.
+            chunk = match batches.is_empty() {
+                true => chunk.max(READ_CHUNK.min(chunk.saturating_mul(GROWTH))),
+                false => max_bytes.saturating_sub(bytes).max(1),
+            };
         }
         Ok((batches, at))
     }

@@ -2,10 +2,17 @@
 //!
 //! Subscriptions are pull-based: nothing is read until the subscriber asks for it, so a slow subscriber holds no memory (R67). Records that
 //! are no longer in memory are read from the segments, page by page.
-use super::{Partition, PlacedBatch, fold::LogPosition, read::Page};
+use super::{
+    Partition, PlacedBatch,
+    fold::LogPosition,
+    read::{GROWTH, Page},
+};
 use crate::{error::LogError, id::Offset};
 use corduroy_proto::Record;
 use futures::stream::{self, BoxStream, StreamExt};
+
+/// Approximate bytes of the first batches of a subscriber.
+const FIRST_BYTES: u64 = 4 << 10;
 
 /// The position of a subscriber.
 struct Subscriber {
@@ -34,17 +41,20 @@ impl Partition {
     }
 
     /// As [`Partition::subscribe`], but returns whole batches as they are in the log, without decoding them. The first batch may begin
-    /// before `offset`.
+    /// before `offset`. The items begin small and grow to `max_bytes`, so a reader that needs only a few records reads little.
     pub fn subscribe_batches(
         &self,
         offset: Offset,
         max_bytes: u64,
     ) -> BoxStream<'static, Result<Vec<PlacedBatch>, LogError>> {
         let subscriber = Subscriber { partition: self.clone(), next: offset, at: None };
-        let batches = stream::try_unfold(subscriber, move |Subscriber { partition, next, at }| async move {
+        let first = (subscriber, FIRST_BYTES.min(max_bytes));
+        let batches = stream::try_unfold(first, move |(Subscriber { partition, next, at }, bytes)| async move {
             let end = partition.wait_past(next).await?;
-            let (batches, at) = partition.core.read_batches(next, at, end, max_bytes).await?;
-            Ok(Some((batches, Subscriber { partition, next: at.offset, at: Some(at) })))
+            let (batches, at) = partition.core.read_batches(next, at, end, bytes).await?;
+
+            let subscriber = Subscriber { partition, next: at.offset, at: Some(at) };
+            Ok(Some((batches, (subscriber, bytes.saturating_mul(GROWTH).min(max_bytes)))))
         });
         batches.boxed()
     }
