@@ -1,11 +1,11 @@
 //! Chooses the replicas and the preferred leader of each partition. Pure functions.
 //!
-//! Every partition ranks the nodes by its own hash (rendezvous hashing) and uses the highest-ranked ones. When a node
-//! is added, it takes its share of the partitions placed later, and nothing else changes. One replica of each partition is its
+//! Each partition uses the nodes that have the fewest replicas of its topic so far, so their numbers differ by at most one. Among equals
+//! it ranks the nodes by its own hash, which spreads topics with few partitions. One replica of each partition is its
 //! preferred leader, chosen so that the numbers of partitions that the nodes lead differ by at most one. If a node has too few
 //! replicas for that, it replaces another replica in as few partitions as necessary.
 //!
-//! Zones (groups of nodes that may fail together) take precedence over ranks: a partition gets a second replica in a zone only
+//! Zones (groups of nodes that may fail together) take precedence over both: a partition gets a second replica in a zone only
 //! after it has one in each.
 //!
 //! The other replicas are listed in the order in which they should succeed the leader. This order is spread as well, so
@@ -107,7 +107,8 @@ fn invalid_replication(new: &NewTopic, wanted: u32, reason: &str) -> LogError {
 /// `replication` is at most the number of nodes. `map` has their zones.
 pub(crate) fn place(topic: &str, partitions: u32, replication: u32, nodes: &[NodeId], map: &Map) -> Vec<Vec<NodeId>> {
     let ranked: Vec<Vec<NodeId>> = (0..partitions).map(|partition| ranked(topic, partition, nodes)).collect();
-    let mut sets: Vec<Vec<NodeId>> = ranked.iter().map(|nodes| spread_over_zones(nodes, replication, map)).collect();
+    let mut hosted = nodes.iter().map(|node| (*node, 0)).collect();
+    let mut sets = Vec::from_iter(ranked.iter().map(|nodes| choose_replicas(nodes, replication, &mut hosted, map)));
 
     let leaders = LeaderAssignment::choose(nodes, &ranked, &mut sets, map);
     let mut order = SuccessorOrder::default();
@@ -121,13 +122,17 @@ fn ranked(topic: &str, partition: u32, nodes: &[NodeId]) -> Vec<NodeId> {
     ranked
 }
 
-/// Takes nodes one by one: the highest-ranked one in a zone that has the fewest so far.
-fn spread_over_zones(ranked: &[NodeId], count: u32, map: &Map) -> Vec<NodeId> {
+/// Takes nodes one by one: in a zone that has the fewest so far, the highest-ranked one of those that host the fewest replicas.
+/// Adds them to `hosted`.
+fn choose_replicas(ranked: &[NodeId], count: u32, hosted: &mut BTreeMap<NodeId, usize>, map: &Map) -> Vec<NodeId> {
     let mut set = Vec::new();
     for _ in 0..count {
         let others = ranked.iter().copied().filter(|node| !set.contains(node));
-        let next = others.min_by_key(|node| map.zone_peers(*node, &set));
-        set.push(next.expect("there are at least as many nodes as replicas"));
+        let next = others.min_by_key(|node| (map.zone_peers(*node, &set), hosted[node]));
+        let next = next.expect("there are at least as many nodes as replicas");
+
+        *hosted.entry(next).or_default() += 1;
+        set.push(next);
     }
     set
 }

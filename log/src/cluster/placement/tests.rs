@@ -36,31 +36,15 @@ fn partitions_of_lost_leader_are_spread_evenly() {
 }
 
 #[test]
-fn replicas_are_spread_evenly() {
-    let nodes: Vec<NodeId> = (1..=6).collect();
-    let placed = place("order", 600, 3, &nodes, &Map::default());
-    let (least, most) = spread(&nodes, placed.iter().flatten().copied());
-    // 300 each, with some variance from hashing.
-    assert!(least > 255 && most < 345, "{least} to {most}");
-}
-
-/// The property of rendezvous hashing: only the replicas that the new node takes over change.
-#[test]
-fn added_node_takes_its_share_and_nothing_else_moves() {
-    const PARTITIONS: u32 = 600;
-    let nodes: Vec<NodeId> = (1..=6).collect();
-    let more: Vec<NodeId> = (1..=7).collect();
-    let (before, after) =
-        (place("order", PARTITIONS, 3, &nodes, &Map::default()), place("order", PARTITIONS, 3, &more, &Map::default()));
-    let sets = before.iter().zip(&after).map(|(before, after)| {
-        let (before, after): (BTreeSet<_>, BTreeSet<_>) = (before.iter().collect(), after.iter().collect());
-        (before.difference(&after).count(), after.difference(&before).all(|node| **node == 7))
-    });
-    let (moved, only_to_new_node) =
-        sets.fold((0, 0), |(moved, only), (gone, new)| (moved + gone, only + u32::from(new)));
-    // The new node gets three in seven partitions, one replica of each.
-    assert!((200..315).contains(&moved), "{moved} of {} replicas have moved", 3 * PARTITIONS);
-    assert!(only_to_new_node > PARTITIONS * 98 / 100, "{only_to_new_node} of {PARTITIONS}");
+fn replicas_per_node_differ_by_at_most_one() {
+    for (count, replication) in [(3, 1), (3, 2), (4, 3), (5, 3), (6, 3), (7, 5), (9, 1), (9, 3), (16, 3)] {
+        let nodes: Vec<NodeId> = (1..=count).collect();
+        for partitions in (1..40).chain([64, 100, 1000]) {
+            let placed = place("order", partitions, replication, &nodes, &Map::default());
+            let (least, most) = spread(&nodes, placed.iter().flatten().copied());
+            assert!(most - least <= 1, "{partitions} of {replication} on {count}: {least} to {most}");
+        }
+    }
 }
 
 #[test]
