@@ -40,6 +40,13 @@ pub const FIGURES: &[Figure] = &[
         summarize: append,
     },
     Figure {
+        name: "append-small-one",
+        description: "the same over gRPC, all in one partition",
+        arguments: "append --partitions 1 --producers 48 --batch 1 --in-flight 1 --seconds 8",
+        on_front_page: false,
+        summarize: append,
+    },
+    Figure {
         name: "append-kib",
         description: "durable appends, 64 records of 1 KiB per request",
         arguments: "append --record-bytes 1024 --batch 64 --seconds 8",

@@ -43,9 +43,12 @@ pub(super) struct Args {
     /// Number of nodes.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(super) nodes: u64,
-    /// Number of partitions. Each has its own producer.
+    /// Number of partitions.
     #[arg(long, value_name = "N", default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..=256))]
     partitions: u32,
+    /// Producers of each partition.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
+    producers: u32,
     /// Number of further partitions, which get no records.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1023))]
     idle_partitions: u32,
@@ -58,7 +61,7 @@ pub(super) struct Args {
     /// Records per batch.
     #[arg(long, value_name = "N", default_value_t = 512, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     batch: u32,
-    /// Batches in flight per partition. The producer can combine waiting batches into one request.
+    /// Batches in flight per producer. It can combine waiting batches into one request.
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     in_flight: u32,
     /// Duration of the measurement in seconds, without the warm-up.
@@ -73,10 +76,11 @@ pub(super) struct Args {
     pub(super) data_args: DataArgs,
 }
 
-/// The load on [`TOPIC`]: one producer for each partition. The fields have the meaning of the flags.
+/// The load on [`TOPIC`]. The fields have the meaning of the flags.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Producers {
     pub(super) partitions: u32,
+    pub(super) per_partition: u32,
     pub(super) record_bytes: u32,
     pub(super) batch: u32,
     pub(super) in_flight: u32,
@@ -90,6 +94,8 @@ pub(super) struct AppendReport {
     nodes: u64,
     replication: u32,
     partitions: u32,
+    /// Of each partition.
+    producers: u32,
     idle_partitions: u32,
     record_bytes: u32,
     batch: u32,
@@ -123,7 +129,7 @@ pub(super) struct StoredCheck {
 
 pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<AppendReport, Failure> {
     let Args { partitions, record_bytes, batch, in_flight, seconds, .. } = *args;
-    let producers = Producers { partitions, record_bytes, batch, in_flight, seconds };
+    let producers = Producers { partitions, per_partition: args.producers, record_bytes, batch, in_flight, seconds };
     let request = producers.batch_bytes();
     if request > MAX_BATCH_BYTES {
         return Err(Failure::usage(format!(
@@ -154,6 +160,7 @@ pub(super) async fn measure(args: &Args, cluster: &mut Cluster) -> Result<Append
         nodes: args.nodes,
         replication: topic.replication,
         partitions: args.partitions,
+        producers: args.producers,
         idle_partitions: args.idle_partitions,
         record_bytes: args.record_bytes,
         batch: args.batch,
@@ -193,7 +200,7 @@ pub(super) async fn produce(
     let schedule = Schedule { begin, end: begin + Duration::from_secs(args.seconds) };
     let progress = Arc::new(AtomicU64::new(0));
     let mut producers = JoinSet::new();
-    for partition in 0..args.partitions {
+    for partition in (0..args.per_partition).flat_map(|_| 0..args.partitions) {
         let load = Load {
             client: client.clone(),
             topic: TOPIC.to_owned(),
@@ -295,7 +302,7 @@ impl Report for AppendReport {
         let counts = Counts::line(self.counts.as_ref(), "batch");
         format!(
             "append: {} nodes, replication {}, {} partitions, batches of {} records of {} B, {} batches in flight per \
-             partition\n\
+             producer, {} producers\n\
              \x20 {} records/s, {} MB/s, synced by a majority ({} records in {} s)\n\
              \x20 latency: {}{cpu}{counts}\n\
              \x20 verified: {verified}",
@@ -305,6 +312,7 @@ impl Report for AppendReport {
             self.batch,
             self.record_bytes,
             self.in_flight,
+            self.partitions * self.producers,
             self.records_per_second,
             self.megabytes_per_second,
             self.records,

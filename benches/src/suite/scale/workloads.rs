@@ -123,7 +123,7 @@ async fn appends(args: &Args, cap: Option<CpuCap>, cluster: &mut Cluster) -> Res
     let nodes = cluster.nodes.len() as u32;
     let partitions = nodes * args.partitions;
     let Args { record_bytes, batch, in_flight, seconds, .. } = *args;
-    let producers = Producers { partitions, record_bytes, batch, in_flight, seconds };
+    let producers = Producers { partitions, per_partition: 1, record_bytes, batch, in_flight, seconds };
 
     cluster.start_all().await?;
     cluster.admin()?.create_topic(TOPIC, partitions, Some(REPLICATION)).await?;
