@@ -228,6 +228,25 @@ fn late_answers_to_an_append_confirm_no_read_at_a_deposed_leader() {
     assert!(late_commits > 0, "no late answer has arrived");
 }
 
+/// Its appends reach the followers for one more lease. A heartbeat after that would make them wait again.
+#[test]
+fn deaf_leader_under_load_is_replaced_within_three_leases() {
+    for seed in 0..rounds(8, 80) {
+        let sim = Sim::seed(seed.into());
+        sim.run(async {
+            let idle = IdleCluster::start(&sim, false).await;
+            idle.followers.iter().for_each(|follower| sim.cut_one_way(*follower, idle.leader));
+            let append = async |round: u32| {
+                sim.sleep(round * 20 * MS).await;
+                idle.append().await.unwrap_err();
+            };
+
+            let (time, _) = futures::join!(idle.time_to_new_leader(), futures::future::join_all((0..80).map(append)));
+            assert!(time < 1200 * MS, "seed {seed}: {time:?}");
+        });
+    }
+}
+
 /// Each read sends heartbeats. They must not keep the followers from an election.
 #[test]
 fn deaf_leader_is_replaced_although_clients_read_there() {

@@ -208,7 +208,13 @@ impl PeerClient {
         let session = link.session().ok_or_else(not_connected)?;
         let pending = session.beat(heartbeat_to_wire(self.partition, &request)).ok_or_else(not_connected)?;
 
-        let answer = world::timeout(self.answer_limit(), pending.answer()).await;
+        let mut pending = pin!(pending.answer());
+        let mut answer = world::timeout(self.answer_limit(), &mut pending).await;
+        if answer.is_err() && !self.peers.router().answers(target) {
+            // Maybe this node hears nobody. Its followers are about to elect another leader, and the next heartbeat would stop them.
+            answer = world::timeout(self.answer_timeout, pending).await;
+        }
+
         let late = |_| unreachable(&PeerError::Unavailable(target, "it has not answered a heartbeat".into()));
         let ack = answer.map_err(late)?.ok_or_else(|| unreachable(&PeerError::Lost(target)))?;
         append_result(target, ack.outcome)

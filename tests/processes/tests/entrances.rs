@@ -182,7 +182,7 @@ fn paced_operations(node: &TestNode, kind: &str) -> u64 {
 /// Checks that a request that was carried out has counted as load of its sender. Embedded code has no share.
 fn check_load(entrance: Entrance, action: &Action, read: usize, before: &Observation, after: &Observation) {
     let kinds = PACED_KINDS.iter().zip(before.paced.iter().zip(after.paced));
-    let counted = Vec::from_iter(kinds.filter(|(_, (before, after))| after > **before).map(|(kind, _)| *kind));
+    let counted = Vec::from_iter(kinds.filter(|(_, (before, after))| *after > **before).map(|(kind, _)| *kind));
 
     let expected = match action {
         _ if entrance == Entrance::Embedded => return assert!(counted.is_empty(), "embedded code: {counted:?}"),
