@@ -138,7 +138,8 @@ async fn write(
 ) {
     while let Some(first) = waiting.recv().await {
         let mut bytes = size(&first);
-        let mut messages = vec![PeerMessage { body: Some(first) }];
+        let mut messages = Vec::with_capacity(1 + waiting.len().min(PACKET_BYTES / OVERHEAD));
+        messages.push(PeerMessage { body: Some(first) });
         while bytes < PACKET_BYTES {
             let Ok(next) = waiting.try_recv() else { break };
             bytes += size(&next);

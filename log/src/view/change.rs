@@ -2,19 +2,20 @@
 //!
 //! A view is a read model in a key-value store with named *trees*. Its *position* in a partition says how far it has processed the log,
 //! and has the *sum* of the hashes of all its values there, by which lost data is detected.
-use super::position::{decode, encode, hash_of, partition_key, seal, unseal};
+use super::position::{decode, encode, hash_of, partition_key_bytes, seal, unseal};
 use crate::{
     id::PartitionId,
     world::{StoreChange, StoreError, Tree, ViewStore},
 };
 use bincode::{Decode, Encode};
+use smallvec::SmallVec;
 use std::{
     borrow::Cow,
     collections::{BTreeMap, btree_map::Entry},
 };
 
 /// A key with its partition in front, and its tree.
-type FullKey = (Vec<u8>, Tree);
+type FullKey = (SmallVec<[u8; 24]>, Tree);
 
 /// Changes of several partitions that are not applied yet.
 #[derive(Debug, Default)]
@@ -40,7 +41,7 @@ impl PendingChanges {
     pub(super) fn into_changes(self) -> Vec<StoreChange> {
         let changes = self.new.into_iter().map(|((key, tree), new)| {
             let value = new.map(|value| seal(tree, &key, &value));
-            StoreChange { tree, key, value }
+            StoreChange { tree, key: key.into_vec(), value }
         });
         changes.collect()
     }
@@ -106,7 +107,7 @@ impl<'a> Change<'a> {
 
     fn full_key(&self, tree: Tree, key: &[u8]) -> FullKey {
         assert!(self.trees.contains(&tree), "the view did not declare tree {tree:?}, only {:?}", self.trees);
-        (partition_key(self.partition, key), tree)
+        (partition_key_bytes(self.partition, key).collect(), tree)
     }
 
     fn find(&self, full_key: &FullKey) -> Result<Option<Cow<'_, [u8]>>, StoreError> {

@@ -72,7 +72,12 @@ pub(super) fn unseal(tree: Tree, key: &[u8], mut stored: Vec<u8>) -> Result<Veri
 
 /// A key with its partition in front, as it is stored.
 pub(super) fn partition_key(partition: PartitionId, key: &[u8]) -> Vec<u8> {
-    [&partition.0.to_be_bytes(), key].concat()
+    partition_key_bytes(partition, key).collect()
+}
+
+/// The bytes of a [`partition_key`].
+pub(super) fn partition_key_bytes(partition: PartitionId, key: &[u8]) -> impl Iterator<Item = u8> {
+    partition.0.to_be_bytes().into_iter().chain(key.iter().copied())
 }
 
 /// The partition of a stored key: see [`partition_key`].

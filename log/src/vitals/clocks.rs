@@ -25,6 +25,7 @@
 //! majority.
 use crate::id::NodeId;
 use corduroy_proto::Timestamp;
+use smallvec::SmallVec;
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::RangeInclusive,
@@ -131,6 +132,9 @@ impl History {
     }
 }
 
+/// One [`Reading::distance`] for each clock. Every append asks for the time, so a small cluster needs no allocation.
+type Distances = SmallVec<[i64; 16]>;
+
 /// A range of clock distances ([`Reading::distance`]), both ends included.
 #[derive(Clone, Copy)]
 struct Span {
@@ -141,7 +145,7 @@ struct Span {
 /// From the highest distance that a majority of the clocks has reached, to the lowest that a majority has not passed. `clocks` has
 /// the span of each clock. `None`: there are fewer than `majority` clocks.
 fn bounds(clocks: impl Iterator<Item = Span>, majority: usize) -> Option<Span> {
-    let (mut lowest, mut highest): (Vec<i64>, Vec<i64>) = clocks.map(|span| (span.earliest, span.latest)).unzip();
+    let (mut lowest, mut highest): (Distances, Distances) = clocks.map(|span| (span.earliest, span.latest)).unzip();
     lowest.sort_unstable();
     highest.sort_unstable();
     Some(Span { earliest: lowest[lowest.len().checked_sub(majority)?], latest: highest[majority - 1] })
@@ -208,7 +212,7 @@ impl Clocks {
     /// Computes the cluster's time. `wall` and `now` are the present readings of this node's wall clock and monotonic clock.
     pub(crate) fn time(&mut self, wall: Timestamp, now: Duration) -> ClusterTime {
         let own = distance(wall, now);
-        let mut clocks: Vec<i64> = self.distances(now).chain([own]).collect();
+        let mut clocks: Distances = self.distances(now).chain([own]).collect();
         clocks.sort_unstable();
 
         // A node that has just joined may send readings before it is counted in `peers`.

@@ -21,6 +21,8 @@ use std::{
 
 /// Bytes that a flow may add per turn. If its next frame is larger, it saves them for its next turn.
 const QUANTUM: u64 = 16 << 10;
+/// The queue of a flow that has ended is kept for the next one, unless it has room for more steps than this.
+const SPARE_STEPS: usize = 4;
 
 /// A step of the writer: at most one frame, and a callback for when this step and all earlier ones of its flow are on
 /// disk.
@@ -49,6 +51,8 @@ pub(crate) struct FairQueue {
     flows: BTreeMap<u64, Flow>,
     /// Order of the flows' turns. Each flow is in it once.
     turns: VecDeque<u64>,
+    /// Empty queues. Most flows end with each batch.
+    spare: Vec<VecDeque<Step>>,
     /// The newest committed position of each partition, to be written along with another batch. It replaces older ones.
     deferred: BTreeMap<PartitionId, (Arc<Core>, LogId)>,
     /// Whether the writer's timer has fired.
@@ -115,7 +119,7 @@ impl FairQueue {
     fn push(&mut self, flow: u64, step: Step) {
         let entry = self.flows.entry(flow).or_insert_with(|| {
             self.turns.push_back(flow);
-            Flow { steps: VecDeque::new(), allowed: QUANTUM }
+            Flow { steps: self.spare.pop().unwrap_or_default(), allowed: QUANTUM }
         });
         entry.steps.push_back(step);
     }
@@ -146,7 +150,8 @@ impl FairQueue {
             }
 
             if flow.steps.is_empty() {
-                self.flows.remove(&turn);
+                let ended = self.flows.remove(&turn).map(|flow| flow.steps);
+                self.spare.extend(ended.filter(|steps| steps.capacity() <= SPARE_STEPS));
             } else {
                 flow.allowed += QUANTUM;
                 self.turns.push_back(turn);

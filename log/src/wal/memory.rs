@@ -18,6 +18,7 @@ use super::{
     segment::FileId,
 };
 use crate::id::{LogId, PartitionId, Vote};
+use smallvec::SmallVec;
 use std::{
     collections::{BTreeSet, VecDeque},
     ops::Range,
@@ -205,11 +206,11 @@ impl State {
     ///
     /// The payload lengths of entries in sealed segments are not known here. Each counts as the length of a frame
     /// header, so that a read far back does not visit all entries since.
-    pub(crate) fn locate(&self, range: Range<u64>, max_bytes: u64) -> Vec<ReadSource> {
+    pub(crate) fn locate(&self, range: Range<u64>, max_bytes: u64) -> SmallVec<[ReadSource; 2]> {
         let mut index = range.start.max(self.log.first());
         let end = range.end.min(self.log.next());
 
-        let mut found = Vec::new();
+        let mut found = SmallVec::new();
         let mut bytes = 0;
         while index < end {
             let (located, len) = match self.hot_at(index) {

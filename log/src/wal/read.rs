@@ -31,7 +31,11 @@ pub(crate) struct Reader<'a> {
 impl Reader<'_> {
     /// Reads the entries: at least one, and at most about `max_bytes` of payload. Neighbouring frames are read
     /// together.
-    pub(crate) fn entries(&self, located: Vec<ReadSource>, max_bytes: u64) -> io::Result<Vec<WalEntry>> {
+    pub(crate) fn entries(
+        &self,
+        located: impl IntoIterator<Item = ReadSource>,
+        max_bytes: u64,
+    ) -> io::Result<Vec<WalEntry>> {
         let mut run = Run { reader: self, entries: Vec::new(), frames: Vec::new(), left: max_bytes, full: false };
         for located in located {
             match located {

@@ -291,9 +291,12 @@ impl EncodedBatch {
         let mut encoded = EncodedBatch {
             buffer: vec![0; BATCH_HEADER_LEN as usize],
             large: Vec::new(),
-            offsets: Vec::new(),
+            offsets: Vec::with_capacity(frames.len()),
             len: BATCH_HEADER_LEN,
         };
+
+        let is_copied = |frame: &&Frame| frame.payload.len() < GATHER_FROM;
+        encoded.buffer.reserve(frames.iter().filter(is_copied).map(Frame::len).sum::<u64>() as usize);
 
         let mut headers_crc = 0;
         for (frame, sequence) in frames.iter().zip(tail.sequence + 1..) {
