@@ -18,7 +18,7 @@ corduroy_log::declare_metrics! {
     REFUSED_SIGN_INS: Counter "corduroy_refused_sign_ins_total" [];
     /// What counts as the load of clients with a name: an `append`, a change of a `cursor`, a `command`, a `read` that waits for other nodes, or a `page` of records.
     PACED_OPERATIONS: Counter "corduroy_paced_operations_total" [kind];
-    /// Time for which names have paused at this node, because their load has delayed lighter ones.
+    /// Whole seconds for which names have paused at this node, because their load has delayed lighter ones.
     CLIENT_PAUSES: Counter "corduroy_client_pause_seconds_total" [];
     /// Records sent to readers over gRPC, HTTP and Kafka.
     READ_RECORDS: Counter "corduroy_read_records_total" [];

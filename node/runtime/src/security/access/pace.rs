@@ -44,6 +44,8 @@ pub(super) const BACKLOG: usize = 16 * MIN_WRITE_LOAD;
 pub(super) const ROUND_LOAD: usize = BACKLOG / 2;
 /// The load of a name that keeps the threads of a node busy. A writer of large batches is still heavier.
 const BUSY_LOAD: usize = 5 * BACKLOG;
+/// An operation that takes less processor time is cheap.
+const CHEAP: Duration = Duration::from_micros(500);
 /// A write is late after this many times its usual latency.
 const LATE: f64 = 1.4;
 /// A late write has also waited for a thread before its queue and after it, which nobody measures. So its delay counts this many times.
@@ -110,6 +112,16 @@ pub(super) struct Flight {
     lane: Lane,
     load: usize,
     began: Instant,
+    /// Its client has left, so its latency means nothing.
+    pub is_cancelled: bool,
+}
+
+/// A time that has just ended, in which a name has kept the threads of a node busy.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Busy {
+    pub lasted: Duration,
+    /// Its processor time.
+    pub spent: Duration,
 }
 
 /// The writes of all names at one node, and the backlogs at all nodes. A name pauses after its backlog has made lighter names wait.
@@ -131,6 +143,8 @@ struct Writer {
     load_sum: f64,
     summed_until: Instant,
     reported_at: Instant,
+    /// Those that it has begun since it was last busy.
+    operations: u32,
     /// For each lane, its latency when no heavier name delays it. Zero until it is known, so a name that
     /// arrives beside a flood gets a pause in which to measure it.
     usual: [Duration; Lane::ALL.len()],
@@ -187,6 +201,7 @@ impl Writers {
         let load = bytes.max(MIN_WRITE_LOAD);
         let writer = self.writers.entry(name_hash).or_insert_with(|| Writer::new(now));
         writer.set_load(writer.load + load, now);
+        writer.operations = writer.operations.saturating_add(1);
 
         let total = writer.load + self.elsewhere.of(name_hash, now);
         if total >= BACKLOG {
@@ -194,11 +209,12 @@ impl Writers {
             backlog.grow(total, now);
             backlog.here.get_or_insert(now);
         }
-        Flight { name_hash, lane, load, began: now }
+        Flight { name_hash, lane, load, began: now, is_cancelled: false }
     }
 
     /// Notes that a write has its answer, and charges its delay to the names that had at least twice the load.
-    pub(super) fn finish(&mut self, Flight { name_hash, lane, load, began }: Flight, now: Instant) {
+    pub(super) fn finish(&mut self, flight: Flight, now: Instant) {
+        let Flight { name_hash, lane, load, began, is_cancelled } = flight;
         let Some(writer) = self.writers.get_mut(&name_hash) else { return };
         let usual = &mut writer.usual[lane as usize];
         let elsewhere = self.elsewhere.of(name_hash, now);
@@ -209,7 +225,7 @@ impl Writers {
 
         let late_since = began + usual.mul_f64(LATE);
         let mut is_undisturbed = true;
-        for backlog in self.backlogs.values_mut().filter(|_| lane != Lane::Page) {
+        for backlog in self.backlogs.values_mut().filter(|_| lane != Lane::Page && !is_cancelled) {
             if backlog.peak >= 2 * own_load && backlog.end(now) > began {
                 backlog.charge(late_since, now);
                 is_undisturbed = false;
@@ -217,7 +233,7 @@ impl Writers {
         }
 
         let latency = now.saturating_duration_since(began);
-        if is_undisturbed || latency < *usual {
+        if !is_cancelled && (is_undisturbed || latency < *usual) {
             *usual = next_usual(*usual, latency);
         }
 
@@ -232,12 +248,23 @@ impl Writers {
         self.forget_backlogs(now);
     }
 
-    /// Notes that a name has kept the threads of this node busy for the time that has just ended.
-    pub(super) fn note_busy(&mut self, name_hash: u64, lasted: Duration, now: Instant) {
+    /// Notes that a name has been busy. Cheap operations on one thread are what a sequential reader causes, so they count like one write.
+    pub(super) fn note_busy(&mut self, name_hash: u64, Busy { lasted, spent }: Busy, now: Instant) {
         self.forget_backlogs(now);
 
+        let mut load = BUSY_LOAD;
+        if let Some(writer) = self.writers.get_mut(&name_hash)
+            && spent <= lasted.min(CHEAP * take(&mut writer.operations))
+        {
+            writer.load_sum += ROUND_LOAD as f64 * lasted.as_secs_f64();
+            load = ROUND_LOAD + self.elsewhere.of(name_hash, now);
+        }
+        if load < BACKLOG {
+            return;
+        }
+
         let backlog = self.backlogs.entry(name_hash).or_insert_with(|| Backlog::new(now));
-        backlog.note_past(BUSY_LOAD, lasted, now, now);
+        backlog.note_past(load, lasted, now, now);
         if backlog.here.is_none() {
             backlog.unreported = MAX_PAUSE.min(backlog.unreported + lasted);
             backlog.ended_here = Some(now);
@@ -311,7 +338,7 @@ impl Writers {
 
 impl Writer {
     fn new(now: Instant) -> Self {
-        Writer { load: 0, load_sum: 0.0, summed_until: now, reported_at: now, usual: Default::default() }
+        Writer { load: 0, load_sum: 0.0, summed_until: now, reported_at: now, operations: 0, usual: Default::default() }
     }
 
     fn set_load(&mut self, load: usize, now: Instant) {
@@ -320,11 +347,12 @@ impl Writer {
         self.load = load;
     }
 
-    /// Its mean load since the last call.
+    /// Its mean load since the last call. The short gaps between the writes of a sequential client do not count.
     fn take_mean_load(&mut self, now: Instant) -> u64 {
         self.set_load(self.load, now);
         let interval = now.saturating_duration_since(replace(&mut self.reported_at, now)).max(REPORT_INTERVAL);
-        (take(&mut self.load_sum) / interval.as_secs_f64()) as u64
+        let mean = (take(&mut self.load_sum) / interval.as_secs_f64()) as usize;
+        (if mean > ROUND_LOAD * 2 / 3 { mean.max(ROUND_LOAD) } else { mean }) as u64
     }
 }
 

@@ -1,13 +1,16 @@
 //! Runs the decisions of [`pace`](super::pace): makes writes wait, and exchanges reports with the other nodes.
 //!
 //! A node sends reports only while its clients cause a load. A report that is lost is not repeated: the next one replaces it.
-use super::pace::{Flight, Lane, MAX_PAUSE, REPORT_INTERVAL, Writers};
+use super::pace::{Busy, Flight, Lane, MAX_PAUSE, REPORT_INTERVAL, Writers};
 use crate::telemetry::catalog::{CLIENT_PAUSES, PACED_OPERATIONS};
 use corduroy_log::{Log, NodeId, telemetry::Recorder};
 use corduroy_proto::runtime::{self as pb, service_call};
 use prost::Message as _;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 use tokio::{sync::Notify, time::sleep};
@@ -28,6 +31,7 @@ struct Inner {
 pub(super) struct PacedWrite {
     pacer: Pacer,
     flight: Flight,
+    is_cancelled: AtomicBool,
 }
 
 impl Pacer {
@@ -40,7 +44,7 @@ impl Pacer {
 
         let flight = self.writers().begin(name_hash, lane, bytes, Instant::now());
         self.0.written.notify_one();
-        PacedWrite { pacer: self.clone(), flight }
+        PacedWrite { pacer: self.clone(), flight, is_cancelled: AtomicBool::new(false) }
     }
 
     /// See [`Writers::pause`].
@@ -54,8 +58,8 @@ impl Pacer {
     }
 
     /// See [`Writers::note_busy`].
-    pub(super) fn note_busy(&self, name_hash: u64, lasted: Duration, now: Instant) {
-        self.writers().note_busy(name_hash, lasted, now);
+    pub(super) fn note_busy(&self, name_hash: u64, busy: Busy, now: Instant) {
+        self.writers().note_busy(name_hash, busy, now);
         self.0.written.notify_one();
     }
 
@@ -107,8 +111,16 @@ impl Pacer {
     }
 }
 
+impl PacedWrite {
+    /// Notes that nobody waits for the answer. The write is still load.
+    pub(super) fn cancel(&self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+}
+
 impl Drop for PacedWrite {
     fn drop(&mut self) {
+        self.flight.is_cancelled = *self.is_cancelled.get_mut();
         self.pacer.writers().finish(self.flight, Instant::now());
     }
 }

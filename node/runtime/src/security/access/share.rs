@@ -21,7 +21,7 @@
 //! stop the other clients with its name.
 use super::{
     NotSignedIn, Pacer, Quota, QuotaPermit,
-    pace::{BACKLOG, Debt, Lane, MAX_PAUSE, REPORT_INTERVAL, ROUND_LOAD},
+    pace::{BACKLOG, Busy, Debt, Lane, MAX_PAUSE, REPORT_INTERVAL, ROUND_LOAD},
     pacer::PacedWrite,
     rounds::Rounds,
     window::{WindowSizes, Windows, Write, WritePermit},
@@ -36,7 +36,7 @@ use std::{
     cell::Cell,
     collections::HashMap,
     future::poll_fn,
-    mem::replace,
+    mem::{replace, take},
     pin::pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -138,8 +138,8 @@ struct Usage {
 }
 
 impl Usage {
-    /// Adds time that has just been spent. Once the name has taken [`BUSY_SHARE`] of a [`REPORT_INTERVAL`], returns how long that took.
-    fn add_to_interval(&mut self, spent: Duration, now: Instant, threads: usize) -> Option<Duration> {
+    /// Adds time that has just been spent. Once the name has taken [`BUSY_SHARE`] of a [`REPORT_INTERVAL`], returns that time.
+    fn add_to_interval(&mut self, spent: Duration, now: Instant, threads: usize) -> Option<Busy> {
         // An interval must not begin before a pause, which would hide the work that follows it.
         if now - spent >= self.interval_began + REPORT_INTERVAL {
             self.interval_began = now - spent;
@@ -151,8 +151,8 @@ impl Usage {
             return None;
         }
 
-        self.spent = Duration::ZERO;
-        Some(now.saturating_duration_since(replace(&mut self.interval_began, now)))
+        let lasted = now.saturating_duration_since(replace(&mut self.interval_began, now));
+        Some(Busy { lasted, spent: take(&mut self.spent) })
     }
 }
 
@@ -373,9 +373,9 @@ impl Share {
             usage.debt.add(now - spent, spent.div_f64(PROCESSOR_SHARE * self.0.threads as f64));
         }
 
-        if let Some(lasted) = usage.add_to_interval(spent, now, self.0.threads) {
+        if let Some(busy) = usage.add_to_interval(spent, now, self.0.threads) {
             usage.busy_at = Some(now);
-            self.0.pacer.note_busy(self.0.name_hash, lasted, now);
+            self.0.pacer.note_busy(self.0.name_hash, busy, now);
         }
     }
 

@@ -102,7 +102,15 @@ pub(super) struct Windows {
     /// By lane.
     of_node: [Arc<Semaphore>; 3],
     /// By a hash of lane, topic and partition.
-    of_partitions: Mutex<HashMap<u64, Arc<Semaphore>>>,
+    of_partitions: Mutex<HashMap<u64, PartitionWindow>>,
+}
+
+/// Clones refer to the same window.
+#[derive(Clone, Debug)]
+struct PartitionWindow {
+    bytes: Arc<Semaphore>,
+    /// One permit, for the write that counts as the round of Raft that all of them cause.
+    round: Arc<Semaphore>,
 }
 
 impl Windows {
@@ -122,22 +130,22 @@ impl Windows {
         let most = write.kind.most_in_flight();
         let permits = async {
             let window = self.of_partition(write);
-            let is_first = window.available_permits() == self.sizes.partition;
-            let load = if is_first { bytes.max(ROUND_LOAD) } else { bytes };
-
-            let partition = take(window, self.sizes.partition, bytes, most).await;
+            let partition = take(window.bytes, self.sizes.partition, bytes, most).await;
             let node =
                 take(self.of_node[write.kind.lane() as usize].clone(), self.sizes.node, bytes, NODE_FACTOR * most)
                     .await;
+
+            let round = window.round.try_acquire_owned().ok();
+            let load = if round.is_some() { bytes.max(ROUND_LOAD) } else { bytes };
             let paced = self.pacer.begin(self.name_hash, write.kind.lane(), load).await;
-            Permits { _paced: paced, _partition: partition, _node: node, _owner: owner.clone() }
+            Permits { paced, _round: round, _partition: partition, _node: node, _owner: owner.clone() }
         };
 
         let permits = tokio::time::timeout(timeout, permits).await.map_err(|_| self.busy(write))?;
         Ok(WritePermit(Some(Arc::new(permits))))
     }
 
-    fn of_partition(&self, Write { kind, topic, partition, .. }: Write<'_>) -> Arc<Semaphore> {
+    fn of_partition(&self, Write { kind, topic, partition, .. }: Write<'_>) -> PartitionWindow {
         let mut windows = lock(&self.of_partitions);
         let key = windows.hasher().hash_one((kind.lane(), topic, partition));
         if let Some(window) = windows.get(&key) {
@@ -146,14 +154,15 @@ impl Windows {
 
         // Forget the empty windows, but only when the table would have to grow.
         if windows.len() == windows.capacity() {
-            windows.retain(|_, window| Arc::strong_count(window) > 1);
+            windows.retain(|_, window| Arc::strong_count(&window.bytes) > 1);
         }
-        windows.entry(key).or_insert(Arc::new(Semaphore::new(self.sizes.partition))).clone()
+        let [bytes, round] = [self.sizes.partition, 1].map(|permits| Arc::new(Semaphore::new(permits)));
+        windows.entry(key).or_insert(PartitionWindow { bytes, round }).clone()
     }
 
     fn busy(&self, write: Write<'_>) -> LogError {
         let in_node = self.sizes.node - self.of_node[write.kind.lane() as usize].available_permits();
-        let in_partition = self.sizes.partition - self.of_partition(write).available_permits();
+        let in_partition = self.sizes.partition - self.of_partition(write).bytes.available_permits();
         let is_node_fuller =
             in_node as f64 / self.sizes.node as f64 > in_partition as f64 / self.sizes.partition as f64;
 
@@ -186,7 +195,8 @@ async fn take(window: Arc<Semaphore>, size: usize, bytes: usize, most: usize) ->
 #[derive(Debug)]
 struct Permits {
     /// Dropped first: the next write must see the pause that this one has caused.
-    _paced: PacedWrite,
+    paced: PacedWrite,
+    _round: Option<OwnedSemaphorePermit>,
     _partition: OwnedSemaphorePermit,
     _node: OwnedSemaphorePermit,
     /// A share that nobody refers to is forgotten, with its windows.
@@ -233,6 +243,7 @@ impl Drop for SentWrite {
         if let Some(permits) = self.0.take()
             && let Ok(runtime) = Handle::try_current()
         {
+            permits.paced.cancel();
             runtime.spawn(async move {
                 sleep(CANCELLED_FOR).await;
                 drop(permits);
@@ -315,6 +326,20 @@ mod tests {
             assert!(enter("ada", 0, 1).now_or_never().is_some());
             assert_eq!(enter("eve", 0, 1).now_or_never().is_none(), must_pause, "{partitions:?}, {bytes} bytes");
         }
+    }
+
+    #[tokio::test]
+    async fn one_of_overlapping_writes_always_counts_as_a_round() {
+        let eve = shares().of("eve");
+        let enter = async || eve.enter(write(WriteKind::Command, 0, 1), LONG).await.expect("there is room");
+        let is_round = |place: &WritePermit| place.0.as_ref().is_some_and(|permits| permits._round.is_some());
+
+        let first = enter().await;
+        let second = enter().await;
+        assert_eq!([&first, &second].map(is_round), [true, false]);
+
+        drop(first);
+        assert!(is_round(&enter().await));
     }
 
     #[tokio::test]

@@ -110,6 +110,20 @@ fn small_loads_at_several_nodes_add_up_to_a_backlog() {
 }
 
 #[test]
+fn sequential_writers_at_two_nodes_are_a_backlog_despite_their_gaps() {
+    let mut now = Instant::now();
+    let mut nodes: [Writers; 3] = Default::default();
+
+    let flight = nodes[0].begin(1, Lane::Append, ROUND_LOAD, now);
+    nodes[0].finish(flight, now + REPORT_INTERVAL.mul_f64(0.8));
+    now += REPORT_INTERVAL;
+    exchange_reports(&mut nodes, now);
+
+    nodes[1].begin(1, Lane::Append, ROUND_LOAD, now);
+    assert!(nodes[1].backlogs.contains_key(&1));
+}
+
+#[test]
 fn sequential_writes_to_all_nodes_in_turn_are_no_backlog() {
     let mut now = Instant::now();
     let mut nodes: [Writers; 3] = Default::default();
@@ -221,10 +235,53 @@ fn name_that_computes_at_another_node_pauses_if_a_write_is_late() {
             nodes[0].finish(flight, now);
 
             if write >= 200 && write % 10 == 0 {
-                nodes[1].note_busy(2, REPORT_INTERVAL, now);
+                nodes[1].note_busy(2, Busy { lasted: REPORT_INTERVAL, spent: REPORT_INTERVAL }, now);
                 exchange_reports(&mut nodes, now);
             }
         }
         assert_eq!(!nodes[1].pause(2, now).is_zero(), is_late);
+    }
+}
+
+#[test]
+fn cheap_reads_are_a_backlog_only_on_several_threads_or_nodes() {
+    let half = REPORT_INTERVAL / 2;
+    let cases = [
+        // Nodes, pages and processor time of each interval.
+        (1, 100, half, false),
+        (1, 10, half, true),
+        (1, 400, 3 * half, true),
+        (3, 100, half, true),
+    ];
+
+    for (readers, pages, spent, is_backlog) in cases {
+        let mut now = Instant::now();
+        let mut nodes: [Writers; 3] = Default::default();
+        for _ in 0..3 {
+            now += REPORT_INTERVAL;
+            for node in &mut nodes[..readers] {
+                for _ in 0..pages {
+                    let flight = node.begin(2, Lane::Page, ROUND_LOAD, now);
+                    node.finish(flight, now);
+                }
+                node.note_busy(2, Busy { lasted: REPORT_INTERVAL, spent }, now);
+            }
+            exchange_reports(&mut nodes, now);
+        }
+        assert_eq!(nodes[0].backlogs.contains_key(&2), is_backlog, "{readers} nodes, {pages} pages, {spent:?}");
+    }
+}
+
+#[test]
+fn cancelled_write_is_never_late() {
+    for is_cancelled in [true, false] {
+        let began = Instant::now();
+        let mut writers = Writers::default();
+        writers.begin(2, Lane::Append, MIB, began);
+        let light = writers.begin(1, Lane::Append, 100, began);
+
+        let now = began + Duration::from_secs(1);
+        writers.finish(Flight { is_cancelled, ..light }, now);
+        assert_eq!(writers.pause(2, now).is_zero(), is_cancelled);
     }
 }
