@@ -51,7 +51,7 @@ const LATE: f64 = 1.4;
 /// A late write has also waited for a thread before its queue and after it, which nobody measures. So its delay counts this many times.
 const DELAY_FACTOR: u32 = 4;
 /// A pause lasts this many times the delay. It is more than once, because a write takes time before its queue and after its answer, too.
-const PAUSE_FACTOR: f64 = 1.4;
+const PAUSE_FACTOR: f64 = 1.9;
 
 /// The time that a name owes. It passes by itself, as in a leaky bucket.
 #[derive(Clone, Copy, Debug)]

@@ -7,7 +7,7 @@
 //! | threads of the runtime | half of them, or all while no other client is active | it waits for a turn |
 //! | processor time | [`PROCESSOR_SHARE`] of it, while other clients are active | it pauses |
 //! | appends, changes of cursors and commands in flight | a [window](super::window) | it waits for a place |
-//! | time in which its load delays lighter names, at any node | two fifths | it [pauses](super::pace) |
+//! | time in which its load delays lighter names, at any node | a third | it [pauses](super::pace) |
 //! | reads of records | [`READS`] at once | it waits for a slot |
 //! | other queries | [`QUERIES`] at once, of which one searches whole logs | it waits for a slot |
 //!

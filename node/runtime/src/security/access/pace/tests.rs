@@ -76,7 +76,7 @@ fn kept(clients: [Client; 2]) -> [f64; 2] {
 }
 
 #[test]
-fn light_writer_keeps_half_and_heavy_one_two_fifths() {
+fn light_writer_keeps_half_and_heavy_one_a_third() {
     let concurrent = Client { writes: 32, ..SEQUENTIAL };
     let many_batches = Client { writes: 8, ..BULK };
     let many_records = Client { bytes: 2000, writes: 2048, ..BULK };
@@ -85,7 +85,7 @@ fn light_writer_keeps_half_and_heavy_one_two_fifths() {
         for heavy in [BULK, many_batches, many_records] {
             for node in [0, 1] {
                 let [of_light, of_heavy] = kept([light, Client { node, ..heavy }]);
-                assert!(of_light > 0.5 && of_heavy > 0.4, "{of_light}, {of_heavy} with {} writes", heavy.writes);
+                assert!(of_light > 0.5 && of_heavy > 0.33, "{of_light}, {of_heavy} with {} writes", heavy.writes);
             }
         }
     }
@@ -145,7 +145,7 @@ fn sequential_writes_to_all_nodes_in_turn_are_no_backlog() {
 fn light_writers_at_several_nodes_share_one_pause() {
     let [first, second] = [1, 2].map(|node| Client { node, ..SEQUENTIAL });
     let kept = run(&[BULK, first, second])[0] / run(&[BULK])[0];
-    assert!(kept > 0.4, "{kept}");
+    assert!(kept > 0.33, "{kept}");
 }
 
 #[test]
