@@ -260,6 +260,12 @@ def plain():
             list(pool.map(lambda check: check(settings), [with_kafkajs, topic_settings, timestamps, group_tools]))
 
 
+def refuses_token(server, settings):
+    errors = []
+    confluent.Producer({**settings, "bootstrap.servers": server, "error_cb": errors.append}).poll(2)
+    return any(server in str(error) and "token is not valid" in str(error) for error in errors)
+
+
 def secure():
     with up(PROGRAM, "--secure") as servers:
         corduroy("access new app --allow read:with_*,write:with_*,read:Lines,write:Lines --output app.cred")
@@ -290,6 +296,9 @@ def secure():
         consumer.assign([confluent.TopicPartition("Lines", 0, 99)])
         assert consumer.poll().offset() == 99
         corduroy("access revoke app")
+        # The command returns when one node has applied the revocation.
+        for server in servers.split(","):
+            until(f"{server} knows of the revocation", lambda: refuses_token(server, settings))
         run(PROGRAM, "append", "Lines", input="secret\n")
         read = []
         until("the sign-in is refused", lambda: read.extend(consumer.consume(1, 0.1)) or "token is not valid" in str(errors))
