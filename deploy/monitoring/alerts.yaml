@@ -413,7 +413,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "There is no complete backup from the last 26 hours"
+          summary: "The continuous backup is behind, or there is no complete backup from the last 26 hours"
           description: "`status` names the cause, and what helps."
 
       - alert: CorduroyBackupFailed

@@ -11,7 +11,7 @@
 //!            └◀── AppliedState: offsets, readers, subscribers ◀── commit ◀──────────────────────────┘
 //! ```
 //!
-//! - [`backup`]: copies a running cluster into a directory, and restores a new cluster from it.
+//! - [`backup`]: copies a running cluster into a directory or a bucket, and restores a new cluster from it.
 //! - [`offline`]: reads the records of a node that is not running.
 //! - [`world`]: disk, network, clock, randomness and tasks, for code that also runs in a simulation.
 
@@ -116,7 +116,7 @@ pub use self::{
     },
     producer::{ProducerId, ProducerStamp},
     timing::{DiskTimeouts, Timing},
-    topic::{TOPIC_NAME_BYTES, Topic, check_name, check_topic_name},
+    topic::{PEOPLE_TOPIC, TOPIC_NAME_BYTES, Topic, check_name, check_topic_name},
     vitals::ClusterTime,
     world::{Env, OnHalt},
 };

@@ -597,6 +597,11 @@ async fn answer(serving: Arc<ServerContext>, peer: NodeId, request: PeerRequest,
             }
             None => peer_response::Body::Unavailable("invalid list of quiet groups".into()),
         },
+        Some(peer_request::Body::Progress(_)) => peer_response::Body::Progress(serving.hosted.progress()),
+        Some(peer_request::Body::BackupPosition(position)) => {
+            serving.controller.get().inspect(|controller| controller.host.backup.set(&position));
+            peer_response::Body::Noted(true)
+        }
         // A node with a wrong clock must not lead, and the sender may not know yet that this node's clock is wrong.
         Some(peer_request::Body::Transfer(transfer))
             if transfer.to == serving.directory.me() && !serving.vitals.trusts_clock() =>
@@ -648,7 +653,11 @@ async fn handle_request(hosted: &HostedPartitions, id: PartitionId, body: peer_r
             let answer = answer.map(|offset| pb::SourceOffsetResponse { offset });
             answer.map_or_else(unavailable, peer_response::Body::SourceOffset)
         }
-        peer_request::Body::Call(_) | peer_request::Body::Payload(_) | peer_request::Body::QuietHeartbeat(_) => {
+        peer_request::Body::Call(_)
+        | peer_request::Body::Payload(_)
+        | peer_request::Body::QuietHeartbeat(_)
+        | peer_request::Body::Progress(_)
+        | peer_request::Body::BackupPosition(_) => {
             unreachable!("these are handled before")
         }
         peer_request::Body::Cursor(call) => {

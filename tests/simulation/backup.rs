@@ -5,14 +5,11 @@ use crate::simulation::retention::{
 use corduroy_log::{
     AccessGrant, CommandBatch, Consistency, Log, LogError, MemberState, NewRecord, NewTopic, NodeId, Offset,
     PartitionId, Timestamp,
-    backup::{BackupError, RestoreSource},
+    backup::{BackupError, BackupOptions, PointQuery, RestoreSource},
     testing::{Corruption, RestoredCluster, Sim, SimCluster},
     world,
 };
-use std::{
-    ops::Range,
-    path::{Path, PathBuf},
-};
+use std::{ops::Range, path::PathBuf};
 
 /// The machine with the backup.
 pub const VAULT: NodeId = 10;
@@ -21,6 +18,18 @@ pub const VAULT: NodeId = 10;
 pub async fn restore(cluster: &SimCluster) -> RestoredCluster {
     let restored = try_restore(cluster).await.unwrap();
     restored.cluster.start().await;
+    restored
+}
+
+/// Restores an earlier point on another machine, which gets a copy of the backup.
+async fn restore_at(cluster: &SimCluster, at: Timestamp) -> SimCluster {
+    let copy = tempfile::tempdir().unwrap();
+    cluster.export_backup(VAULT, copy.path()).unwrap();
+    cluster.import_backup(VAULT + 1, copy.path()).unwrap();
+
+    let source = RestoreSource::Backup(PointQuery { at: Some(at), ..SimCluster::BACKUP_DIR.into() });
+    let restored = cluster.restore(VAULT + 1, source, &[]).await.unwrap().cluster;
+    restored.start().await;
     restored
 }
 
@@ -191,7 +200,7 @@ fn name_that_a_restore_has_revoked_keeps_its_time_of_creation() {
 }
 
 #[test]
-fn later_backup_copies_only_new_entries_and_damaged_files() {
+fn later_backup_copies_only_new_entries_unless_it_is_told_otherwise() {
     let sim = Sim::seed(2);
     sim.run(async {
         let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
@@ -202,62 +211,77 @@ fn later_backup_copies_only_new_entries_and_damaged_files() {
         cluster.on(1, async |log| log.delete_topic("deleted").await).await.unwrap().unwrap();
         let second = cluster.back_up(VAULT).await.unwrap();
         assert!((40_000..50_000).contains(&second.new_bytes) && second.partitions == 1, "{second:?}");
-        assert_eq!(
-            sim.copy_disk(VAULT).files().filter(|file| file.path.extension() == Some("log".as_ref())).count(),
-            2
-        );
 
         let (path, len) = largest_file(&sim);
         sim.corrupt_file(VAULT, &path, Corruption::FlipBit { offset: len - 9, bit: 0 }).unwrap();
-        let third = cluster.back_up(VAULT).await.unwrap();
-        assert!(third.new_bytes > 440_000 && third.damaged[0].contains(path.to_str().unwrap()), "{third:?}");
+        let options = BackupOptions { is_full: true, ..BackupOptions::default() };
+        let third = cluster.back_up_to(VAULT, SimCluster::BACKUP_DIR.into(), options).await.unwrap();
+        assert!(third.new_bytes > 440_000, "{third:?}");
         check_records(&restore(&cluster).await.cluster, VAULT, TOPIC, 110).await;
     });
 }
 
 #[test]
-fn damaged_file_that_cannot_be_copied_again_stays_and_is_restored() {
+fn regular_runs_store_each_record_once_and_old_points_expire() {
+    let sim = Sim::seed(2);
+    sim.run(async {
+        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
+        let options = BackupOptions { keep: Some(20 * SECOND), ..BackupOptions::default() };
+        let mut points = Vec::new();
+        for run in 0..6 {
+            append(&cluster, TOPIC, run * 120..run * 120 + 120).await;
+            let summary = cluster.back_up_to(VAULT, SimCluster::BACKUP_DIR.into(), options.clone()).await.unwrap();
+            assert!(summary.new_bytes < 520_000 && summary.warnings.is_empty(), "{summary:?}");
+            points.push(summary.point);
+        }
+
+        let stored: usize = sim.copy_disk(VAULT).files().map(|file| file.content.len()).sum();
+        assert!(stored < 6 * 520_000, "{stored} bytes");
+        let at =
+            |run: usize| RestoreSource::Backup(PointQuery { at: Some(points[run]), ..SimCluster::BACKUP_DIR.into() });
+        let expired = cluster.restore(VAULT, at(2), &[]).await.unwrap_err();
+        assert!(expired.to_string().starts_with("the backup begins after"), "{expired}");
+
+        let restored = cluster.restore(VAULT, at(3), &[]).await.unwrap().cluster;
+        restored.start().await;
+        check_records(&restored, VAULT, TOPIC, 480).await;
+    });
+}
+
+#[test]
+fn damaged_object_is_named_and_its_log_can_end_before_it() {
     let flip = |len| Corruption::FlipBit { offset: len - 9, bit: 0 };
     let shorten = |len| Corruption::Truncated { len: len - 1 };
     for damage in [flip, shorten] {
         let sim = Sim::seed(2);
         sim.run(async {
             let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
-            for numbers in [0..10, 10..12] {
+            let missing = try_restore(&cluster).await.unwrap_err().to_string();
+            assert!(missing.contains("/backup has no backup"), "{missing}");
+            for numbers in [0..10, 10..30, 30..32] {
                 append(&cluster, TOPIC, numbers).await;
                 cluster.back_up(VAULT).await.unwrap();
             }
+
             let (path, len) = largest_file(&sim);
             sim.corrupt_file(VAULT, &path, damage(len)).unwrap();
-
-            let refused = cluster.back_up_without(VAULT, vec![TOPIC.into()]).await.unwrap_err();
-            assert!(refused.to_string().contains("It may be the only copy of clicks/0"), "{refused}");
+            let refused = try_restore(&cluster).await.unwrap_err();
+            assert!(matches!(&refused, BackupError::Damaged { path: named, .. } if *named == path), "{refused}");
 
             let source = RestoreSource::Backup(SimCluster::BACKUP_DIR.into());
             let restoring = cluster.restore_with(VAULT, source, |request| request.truncate_damaged = true);
-            let restored = restoring.await.unwrap().cluster;
+            let RestoredCluster { cluster: restored, summary } = restoring.await.unwrap();
+            assert!(
+                summary.warnings.iter().any(|warning| warning.starts_with("clicks/0 ends at offset 10")),
+                "{summary:?}"
+            );
             restored.start().await;
             check_records(&restored, VAULT, TOPIC, 10).await;
+
+            let again = try_restore(&cluster).await.unwrap_err().to_string();
+            assert!(again.contains("is not empty"), "{again}");
         });
     }
-}
-
-#[test]
-fn damaged_backup_is_refused_with_the_name_of_its_file() {
-    let sim = Sim::seed(3);
-    sim.run(async {
-        let cluster = start(&sim, 1, NewTopic::new(TOPIC, 1)).await;
-        let missing = try_restore(&cluster).await.unwrap_err().to_string();
-        assert!(missing.contains("is no complete backup"), "{missing}");
-        append(&cluster, TOPIC, 0..10).await;
-        cluster.back_up(VAULT).await.unwrap();
-        let (path, len) = largest_file(&sim);
-        sim.corrupt_file(VAULT, &path, Corruption::FlipBit { offset: len / 2, bit: 3 }).unwrap();
-        let refused = try_restore(&cluster).await.unwrap_err();
-        assert!(matches!(&refused, BackupError::Damaged { path: named, .. } if *named == path), "{refused}");
-        let again = try_restore(&cluster).await.unwrap_err().to_string();
-        assert!(again.contains("is not empty"), "{again}");
-    });
 }
 
 #[test]
@@ -269,15 +293,8 @@ fn cluster_on_empty_disks_does_not_replace_the_backup() {
         cluster.back_up(VAULT).await.unwrap();
         cluster.wipe(1);
         cluster.start().await;
-        let is_refused =
-            async || cluster.back_up(VAULT).await.is_err_and(|error| error.to_string().contains("empty disks"));
-        assert!(is_refused().await);
-        // Now no log hash can be compared.
-        let map = Path::new("/backup/0-0.1.log");
-        let flip = Corruption::FlipBit { offset: 20, bit: 0 };
-        sim.corrupt_file(VAULT, map, flip).unwrap();
-        assert!(is_refused().await);
-        sim.corrupt_file(VAULT, map, flip).unwrap();
+        let refused = cluster.back_up(VAULT).await.unwrap_err();
+        assert!(refused.to_string().contains("empty disks"), "{refused}");
         check_records(&restore(&cluster).await.cluster, VAULT, TOPIC, 10).await;
     });
 }
@@ -305,35 +322,27 @@ fn interrupted_backup_leaves_a_complete_one() {
             is_done
         });
         if is_done {
-            return assert!(operations > 8, "only {operations} operations were interrupted");
+            return assert!(operations > 4, "only {operations} operations were interrupted");
         }
     }
 }
 
-/// F46. The source is copied before its listener, and both go on meanwhile.
+/// F46. The copy of the source is older than that of its listener.
 #[test]
 fn restored_service_has_not_read_beyond_the_end_of_its_source() {
     let sim = Sim::seed(4);
     sim.run(async {
         let cluster = start(&sim, 3, NewTopic::new(TOPIC, 1)).await;
-        cluster.create_topic(NewTopic::new("other", 8)).await.unwrap();
         cluster.create_topic(NewTopic::new(LISTENER, 1)).await.unwrap();
         let source = id_of(&cluster, TOPIC);
-        let working = cluster.clone();
-        let work = world::spawn(async move {
-            for offset in 0..40 {
-                append(&working, TOPIC, offset..offset + 1).await;
-                listen(&working, source, offset..offset + 1).await;
-            }
-        });
-        sim.sleep(SECOND).await;
-        let before = listened(&cluster, 1, source);
-        cluster.back_up(VAULT).await.unwrap();
-        work.await.unwrap();
+        for (offsets, without) in [(0..3, Vec::new()), (3..6, vec![TOPIC.into()])] {
+            append(&cluster, TOPIC, offsets.clone()).await;
+            listen(&cluster, source, offsets).await;
+            cluster.back_up_without(VAULT, without).await.unwrap();
+        }
+
         let RestoredCluster { cluster: restored, summary } = restore(&cluster).await;
-        let read = listened(&restored, VAULT, source);
-        let end = bounds(&restored, VAULT, TOPIC).end;
-        assert!(0 < before && before <= read && read <= end, "{before} were read before, {read} of {end} now");
+        assert_eq!((listened(&restored, VAULT, source), bounds(&restored, VAULT, TOPIC).end), (3, 3));
         assert!(summary.left_out > 0, "the listener was not ahead");
     });
 }
@@ -348,7 +357,7 @@ fn directory_of_one_node_of_three_is_enough_to_go_on() {
         cluster.nodes().into_iter().for_each(|node| cluster.power_cut(node));
         let RestoredCluster { cluster: restored, summary } =
             cluster.restore(leader, own_directory(), &[]).await.unwrap();
-        assert_eq!((summary.node.id, summary.as_of), (4, None));
+        assert_eq!((summary.node.id, summary.point), (4, None));
         restored.start().await;
         append(&restored, TABLE, 400..401).await;
         assert!(check_records(&restored, leader, TABLE, 401).await > 150);
@@ -480,15 +489,13 @@ fn backup_and_removal_go_on_without_a_lost_partition_if_asked() {
 }
 
 #[test]
-fn partition_that_began_again_does_not_replace_its_damaged_copy() {
+fn partition_that_began_again_keeps_its_old_log_in_earlier_points() {
     for later_records in [0, 20] {
         let sim = Sim::seed(9);
         sim.run(async {
             let cluster = start(&sim, 4, NewTopic { replication: Some(1), ..NewTopic::new(TOPIC, 1) }).await;
             append(&cluster, TOPIC, 0..10).await;
-            cluster.back_up(VAULT).await.unwrap();
-            let (path, len) = largest_file(&sim);
-            sim.corrupt_file(VAULT, &path, Corruption::FlipBit { offset: len - 9, bit: 0 }).unwrap();
+            let earlier = cluster.back_up(VAULT).await.unwrap();
 
             let lost = cluster.await_leader(TOPIC, 0).await;
             let other = lost % 4 + 1;
@@ -498,8 +505,9 @@ fn partition_that_began_again_does_not_replace_its_damaged_copy() {
             wait_until(&sim, "the node has left", || cluster.log(other).unwrap().members().len() == 3).await;
             append(&cluster, TOPIC, 0..later_records).await;
 
-            let refused = cluster.back_up(VAULT).await.unwrap_err();
-            assert!(refused.to_string().contains("has another log of clicks/0"), "{refused}");
+            cluster.back_up(VAULT).await.unwrap();
+            check_records(&restore(&cluster).await.cluster, VAULT, TOPIC, later_records).await;
+            check_records(&restore_at(&cluster, earlier.point).await, VAULT + 1, TOPIC, 10).await;
         });
     }
 }
@@ -513,7 +521,7 @@ fn run_without_a_source_does_not_spoil_the_backup_of_its_listener() {
         cluster.create_topic(listener).await.unwrap();
         let source = id_of(&cluster, TOPIC);
         append(&cluster, TOPIC, 0..3).await;
-        cluster.back_up(VAULT).await.unwrap();
+        let earlier = cluster.back_up(VAULT).await.unwrap();
 
         append(&cluster, TOPIC, 3..6).await;
         listen(&cluster, source, 0..6).await;
@@ -521,9 +529,10 @@ fn run_without_a_source_does_not_spoil_the_backup_of_its_listener() {
         wait_until(&sim, "the listener is trimmed", || bounds(&cluster, 1, LISTENER).start > 0).await;
         sim.sleep(10 * SECOND).await;
 
-        let refused = cluster.back_up_without(VAULT, vec![TOPIC.into()]).await.unwrap_err();
-        assert!(refused.to_string().contains("report/0 listens to other topics"), "{refused}");
-        check_records(&restore(&cluster).await.cluster, VAULT, TOPIC, 3).await;
+        cluster.back_up_without(VAULT, vec![TOPIC.into()]).await.unwrap();
+        let refused = try_restore(&cluster).await.unwrap_err();
+        assert!(refused.to_string().contains("restore an earlier point"), "{refused}");
+        check_records(&restore_at(&cluster, earlier.point).await, VAULT + 1, TOPIC, 3).await;
     });
 }
 

@@ -4,6 +4,7 @@ mod appends;
 mod backup;
 mod command_batches;
 mod compaction;
+mod continuous_backup;
 mod disks;
 mod failover;
 mod forwarding;

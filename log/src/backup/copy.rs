@@ -1,49 +1,33 @@
-//! Copies a running cluster into a backup directory.
+//! Copies the log of one partition from the cluster into chunks.
 //!
-//! A *pass* copies what is new in the cluster map, and then in each partition of that map. A copy has the entries of a log and
-//! its *base*, the checkpoint after which a purged log begins. Passes are repeated until one needs no new base and finds no
-//! topic deleted. Then every copy covers the moment at which that pass began. So the backup contains the state of the whole
-//! cluster at that moment.
-//!
-//! Before it copies, a pass notes where each log ends. A consumer appends its output before it commits its cursor. So if a
-//! commit is below the noted end, the copies also have that output, and a restore can keep the commit without comparing clocks.
+//! A copy has entries, and perhaps a *base*: the checkpoint after which a purged log begins. A *chunk* is an object with blocks of either.
 use super::{
-    BackupError, Progress, failed,
-    file::{self, BlockError, LogChain, LogFile, LogPart, LogReader},
-    manifest::{self, Manifest},
-    source::read_map,
+    BackupError,
+    chain::{BlockError, LogChain, LogPart},
+    objects::Objects,
 };
 use crate::{
-    cluster::{CLUSTER_TOPIC, Map},
-    error::OpenError,
-    id::{ClusterId, NodeId, PartitionId},
+    id::{NodeId, PartitionId},
     log::Log,
-    partition::checkpoint::has_whole_history,
-    wal::lock_offline,
-    world::{self, Disk, Env, Instant},
+    world::{self, Instant},
 };
-use bytes::Bytes;
-use corduroy_proto::{
-    Timestamp,
-    v1::{
-        self as pb, ReadReplicaRequest, ReadReplicaResponse, read_replica_request::Part as Wanted,
-        read_replica_response::Part,
-    },
+use corduroy_proto::v1::{
+    self as pb, LogCopy, ReadReplicaRequest, ReadReplicaResponse, backup_block, read_replica_request::Part as Wanted,
+    read_replica_response::Part,
 };
 use futures::future::BoxFuture;
 use prost::Message as _;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use std::{mem::take, time::Duration};
 
-/// Passes after which a backup gives up.
-const MAX_PASSES: u32 = 10;
-/// How long a partition may be unavailable.
-const TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How long a person waits for a partition that is not available.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How often the copy of a partition may begin again.
+const MAX_RESTARTS: u32 = 10;
+/// A chunk is written when it has this size. A writer has two of them in memory.
+const CHUNK_BYTES: usize = 8 << 20;
+/// A smaller chunk is a part of its increment. The search for a restore point reads whole increments, so they must be small.
+const INLINE_BYTES: usize = 1 << 20;
 
 /// A way to reach [`Log::read_replica`] on some node of a cluster.
 pub trait BackupSource: Sync {
@@ -58,160 +42,140 @@ impl BackupSource for Log {
     }
 }
 
-/// What a run of [`back_up`] leaves out and checks. The default: nothing.
-#[derive(Clone, Debug, Default)]
-pub struct BackupOptions {
-    /// Topics or partitions, such as `orders/2`, that are lost. The backup keeps its earlier copies of them. If such a copy
-    /// is damaged, the run is refused.
-    pub without: Vec<String>,
-    /// The [digest](BackupSummary::digest) of the last run. Without it, a forged part of that backup can stay in this one.
-    pub last_digest: Option<String>,
-}
-
-/// A complete backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BackupSummary {
-    /// The cluster that was copied.
-    pub cluster: ClusterId,
-    /// The backup has everything that was acknowledged before this time, by the clock of its machine.
-    pub as_of: Timestamp,
-    /// A hash of the whole backup, in hexadecimal. If it is kept elsewhere, a restore can check that nobody has changed it.
-    pub digest: String,
-    /// Number of topics, without `_cluster`.
-    pub topics: u32,
-    /// Number of their partitions.
-    pub partitions: u32,
-    /// Size of the backup in bytes.
-    pub bytes: u64,
-    /// Bytes that were read from the cluster.
-    pub new_bytes: u64,
-    /// What was wrong with files of the earlier backup. Their partitions were copied again.
-    pub damaged: Vec<String>,
-    /// The partitions that were not copied, as asked.
-    pub skipped: Vec<String>,
-}
-
-/// Copies a running cluster into a directory, which is created if it is missing. If it has a backup already, that one is
-/// verified and brought up to date. Records that the cluster has deleted eventually leave the backup, too.
-///
-/// Blocks its thread while it reads and writes files, so do not run it on the runtime of a log.
-///
-/// # Errors
-/// See [`BackupError`]. [`BackupError::Refused`] if the directory has other files, or a backup of another cluster,
-/// or if a name is unknown.
-pub async fn back_up(
-    source: &dyn BackupSource,
-    env: &Env,
-    dir: &Path,
-    options: &BackupOptions,
-    progress: Progress<'_>,
-) -> Result<BackupSummary, BackupError> {
-    let disk = &env.disk;
-    disk.create_dir_all(dir).map_err(failed("cannot create", dir))?;
-    claim(disk.as_ref(), dir)?;
-    let _lock = lock_offline(disk.as_ref(), dir).map_err(|error| match error {
-        OpenError::Locked(_) => BackupError::Refused(format!("another backup or a restore is using {}", dir.display())),
-        error => error.into(),
-    })?;
-
-    let earlier = Manifest::read(disk.as_ref(), dir)?;
-    if let Some(digest) = &options.last_digest {
-        let missing = || BackupError::Refused(format!("{} has no backup that could have this digest", dir.display()));
-        earlier.as_ref().ok_or_else(missing)?.check_digest(dir, digest)?;
-    }
-
-    let mut backup = Backup::open(source, disk, dir, earlier, progress)?;
-    for pass in 1..=MAX_PASSES {
-        let as_of = env.clock.now();
-        // The first pass may take hours, and the second one is short.
-        if backup.pass(pass == 1, &options.without).await? && pass > 1 {
-            return backup.finish(as_of);
+/// Reads the ends of all logs. Waits for a majority of the cluster map.
+pub(super) async fn read_cluster_ends(source: &dyn BackupSource) -> Result<pb::ClusterEnds, BackupError> {
+    let began = Instant::now();
+    loop {
+        match source.read(ReadReplicaRequest { partition: 0, node: 0, part: Some(Wanted::AllEnds(true)) }).await?.part {
+            Some(Part::AllEnds(ends)) => return Ok(ends),
+            Some(Part::Retry(_)) if began.elapsed() < TIMEOUT => world::sleep(RETRY_PAUSE).await,
+            Some(Part::Retry(why)) => {
+                let text = format!("cannot copy the cluster map, which needs a majority of its voters: {why}");
+                return Err(BackupError::Refused(text));
+            }
+            _ => return Err(unexpected()),
         }
     }
-    Err(BackupError::Refused(format!(
-        "the backup did not catch up in {MAX_PASSES} passes: records or topics are deleted faster than they are copied"
-    )))
 }
 
-/// Marks an empty directory as that of a backup. Refuses one that has other files, because it is probably the
-/// wrong one. Empty files are allowed, because the output of this run may be redirected to one.
-fn claim(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
-    let names = disk.list(dir).map_err(failed("cannot list", dir))?;
-    let has = |file: &str| names.iter().any(|name| name == file);
-    if has(manifest::FILE) {
-        return Manifest::read(disk, dir).map(drop);
-    }
-    if has(manifest::SIDE_FILE) {
-        return manifest::read_own(disk, dir, manifest::SIDE_FILE).map(drop);
-    }
-
-    let is_empty = |name: &str| disk.open_read(&dir.join(name)).and_then(|file| file.len()).is_ok_and(|len| len == 0);
-    if let Some(other) = names.iter().find(|name| *name != "lost+found" && !is_empty(name)) {
-        let dir = dir.display();
-        return Err(BackupError::Refused(format!(
-            "{dir} is no backup, and has other files, such as {other}: name an empty directory"
-        )));
-    }
-
-    let mark = dir.join(manifest::SIDE_FILE);
-    disk.create_new(&mark).and_then(|_| disk.sync_dir(dir)).map_err(failed("cannot create", &mark))
-}
-
-/// The copy of one partition.
-struct LogCopy {
-    file: LogFile,
-    chain: LogChain,
-}
-
-/// A file of the earlier backup that must be copied again.
-struct DamagedCopy {
-    file: LogFile,
-    error: BackupError,
-}
-
-/// A backup in progress.
-struct Backup<'a> {
-    source: &'a dyn BackupSource,
-    disk: &'a Arc<dyn Disk>,
-    dir: &'a Path,
-    progress: Progress<'a>,
-    /// `None`: the directory has no backup, and no node has answered yet.
-    cluster: Option<ClusterId>,
-    /// The random id of one node's data directory. It tells this cluster from a later one with the same cluster id.
-    incarnation: Option<String>,
-    copies: BTreeMap<PartitionId, LogCopy>,
-    unsynced: BTreeSet<PartitionId>,
-    /// This run leaves out some partitions.
-    is_partial: bool,
-    /// The files of the earlier backup.
-    earlier: BTreeSet<String>,
-    /// The highest serial number of a file.
-    serial: u64,
-    /// This pass has copied no base and has missed no topic.
-    is_stable: bool,
-    /// When the work on the current partition began, or its last part arrived.
-    advanced: Instant,
-    new_bytes: u64,
-    damaged: BTreeMap<PartitionId, DamagedCopy>,
-}
-
-/// What to do with a partition.
+/// The names of the topics of a cluster at one time.
 #[derive(Clone, Copy)]
-enum Task {
-    FindEnd,
-    Copy {
-        may_shorten: bool,
-    },
-    /// Keep its copy, or create an empty one.
-    Skip,
+pub(super) struct Names<'a>(pub &'a [pb::TopicName]);
+
+impl<'a> Names<'a> {
+    pub(super) fn topic(self, partition: u64) -> &'a str {
+        let id = PartitionId(partition).topic();
+        self.0.iter().find(|topic| topic.id == id).map_or("", |topic| &topic.name)
+    }
+
+    /// `topic/partition`.
+    pub(super) fn partition(self, partition: u64) -> String {
+        format!("{}/{}", self.topic(partition), PartitionId(partition).partition())
+    }
+
+    /// Whether a partition has the keys of people.
+    pub(super) fn has_keys(self, partition: u64) -> bool {
+        self.topic(partition) == crate::topic::PEOPLE_TOPIC
+    }
+}
+
+/// A copy that has nothing yet, and replaces all earlier ones.
+pub(super) fn empty_copy(partition: u64, now: u64) -> LogCopy {
+    LogCopy {
+        partition,
+        is_whole: true,
+        log_hash: LogChain::default().hash.to_vec().into(),
+        began: now,
+        ..LogCopy::default()
+    }
+}
+
+/// A copy that has nothing yet, and continues another one.
+pub(super) fn continuation(before: &LogCopy) -> LogCopy {
+    LogCopy { is_whole: false, first: before.next, ranges: Vec::new(), began: 0, first_offset: 0, ..before.clone() }
+}
+
+/// The size of the blocks of some copies.
+pub(super) fn size_of<'a>(logs: impl IntoIterator<Item = &'a LogCopy>) -> u64 {
+    logs.into_iter().flat_map(|log| &log.ranges).map(|range| range.length).sum()
+}
+
+/// Collects blocks, and writes them as chunks into a folder.
+pub(super) struct ChunkWriter<'a> {
+    objects: &'a Objects,
+    folder: &'static str,
+    number: u64,
+    /// The name that the blocks will get. Empty while there are none.
+    name: String,
+    blocks: Vec<u8>,
+    /// The size of all blocks so far.
+    pub bytes: u64,
+    /// The chunks that it has written.
+    pub names: Vec<String>,
+}
+
+impl<'a> ChunkWriter<'a> {
+    /// `number`: that of the increment or the full backup.
+    pub(super) fn new(objects: &'a Objects, folder: &'static str, number: u64) -> Self {
+        ChunkWriter { objects, folder, number, name: String::new(), blocks: Vec::new(), bytes: 0, names: Vec::new() }
+    }
+
+    async fn add(&mut self, part: backup_block::Part, ranges: &mut Vec<pb::ChunkRange>) -> Result<(), BackupError> {
+        if self.blocks.is_empty() {
+            self.name = self.objects.new_name(self.folder, self.number);
+        }
+
+        let block = pb::BackupBlock { part: Some(part) };
+        let offset = self.blocks.len() as u64;
+        self.blocks.extend((block.encoded_len() as u32).to_le_bytes());
+        block.encode(&mut self.blocks).expect("a vector grows");
+        let length = self.blocks.len() as u64 - offset;
+        self.bytes += length;
+
+        match ranges.last_mut().filter(|last| last.chunk == self.name) {
+            Some(last) => last.length += length,
+            None => ranges.push(pb::ChunkRange { chunk: self.name.clone(), offset, length }),
+        }
+        if self.blocks.len() >= CHUNK_BYTES { self.flush().await } else { Ok(()) }
+    }
+
+    /// Writes the blocks that are left.
+    pub(super) async fn flush(&mut self) -> Result<(), BackupError> {
+        if self.blocks.is_empty() {
+            return Ok(());
+        }
+        self.names.push(self.name.clone());
+        self.objects.create(&self.name, take(&mut self.blocks)).await
+    }
+
+    /// Returns the blocks that are left if they are few, and otherwise writes them.
+    pub(super) async fn finish(&mut self) -> Result<Option<pb::BackupChunk>, BackupError> {
+        if self.blocks.len() > INLINE_BYTES {
+            self.flush().await?;
+        }
+        Ok((!self.blocks.is_empty())
+            .then(|| pb::BackupChunk { name: self.name.clone(), blocks: take(&mut self.blocks).into() }))
+    }
+}
+
+/// How the copy of a partition has ended.
+pub(super) enum CopyResult {
+    /// It reaches the end that was asked for.
+    Copied(LogCopy),
+    /// It begins with a new base, which may be newer than the ends of other logs.
+    Rebased(LogCopy),
+    /// The topic was deleted, or the log has lost entries by force. So the end that was asked for does not exist any more.
+    Gone,
+    /// No replica could be read. The text is the last error.
+    Unavailable(String),
 }
 
 /// Why an attempt to copy a partition has ended early.
 enum Interruption {
     Retry(String),
-    Deleted,
-    /// The replica has purged entries that the copy lacks, so the copy was dropped.
-    Overtaken,
+    Gone,
+    /// The log does not continue the copy, because it began again after a node was removed by force.
+    Differs,
     Failed(BackupError),
 }
 
@@ -228,361 +192,120 @@ impl From<BlockError> for Interruption {
     }
 }
 
-impl<'a> Backup<'a> {
-    /// Verifies the earlier backup, if there is one.
-    fn open(
-        source: &'a dyn BackupSource,
-        disk: &'a Arc<dyn Disk>,
-        dir: &'a Path,
-        earlier: Option<Manifest>,
-        progress: Progress<'a>,
-    ) -> Result<Self, BackupError> {
-        let mut backup = Backup {
-            source,
-            disk,
-            dir,
-            progress,
-            cluster: earlier.as_ref().map(|earlier| earlier.cluster),
-            incarnation: earlier.as_ref().map(|earlier| earlier.incarnation.clone()).filter(|known| !known.is_empty()),
-            copies: BTreeMap::new(),
-            unsynced: BTreeSet::new(),
-            is_partial: false,
-            serial: 0,
-            earlier: earlier.iter().flat_map(|earlier| &earlier.logs).map(LogFile::file_name).collect(),
-            is_stable: true,
-            advanced: Instant::now(),
-            new_bytes: 0,
-            damaged: BTreeMap::new(),
-        };
+/// Extends a copy up to an end. If the cluster has purged the next entry, the copy begins again with a base.
+pub(super) struct LogCopier<'a, 'o> {
+    source: &'a dyn BackupSource,
+    chunks: &'a mut ChunkWriter<'o>,
+    copy: LogCopy,
+    /// When the ends were read.
+    now: u64,
+    /// Whether it may begin again with a base.
+    pub may_rebase: bool,
+    has_new_base: bool,
+    /// When the work began, or its last block was added.
+    advanced: Instant,
+}
 
-        let files = earlier.map(|earlier| earlier.logs).unwrap_or_default();
-        // An interrupted backup may have left files as large as the cluster.
-        backup.remove_unnamed(&files)?;
-        for file in files {
-            backup.serial = backup.serial.max(file.serial);
-            match LogReader::new(disk, dir, &file).verify() {
-                Ok(chain) => drop(backup.copies.insert(file.id(), LogCopy { file, chain })),
-                Err(error) => drop(backup.damaged.insert(file.id(), DamagedCopy { file, error })),
-            }
-        }
-        Ok(backup)
+impl<'a, 'o> LogCopier<'a, 'o> {
+    pub(super) fn new(source: &'a dyn BackupSource, chunks: &'a mut ChunkWriter<'o>, copy: LogCopy, now: u64) -> Self {
+        LogCopier { source, chunks, copy, now, may_rebase: true, has_new_base: false, advanced: Instant::now() }
     }
 
-    /// Copies what is new. Returns whether the pass needed no base and missed no topic.
-    async fn pass(&mut self, is_first: bool, without: &[String]) -> Result<bool, BackupError> {
-        self.is_stable = true;
-        let is_skipped = |name: &str| without.iter().any(|given| is_named(given, name));
-        let mut partitions = self.copy_map(is_first).await?;
-        if let Some(unknown) = without.iter().find(|given| !partitions.values().any(|name| is_named(given, name))) {
-            return Err(BackupError::Refused(format!("there is no topic or partition {unknown:?} to leave out")));
-        }
-        self.is_partial = !without.is_empty();
-
-        let mut ends = BTreeMap::new();
-        if !is_first {
-            for (id, name) in &partitions {
-                if !is_skipped(name) {
-                    ends.insert(*id, self.run(*id, name, Task::FindEnd).await?);
-                }
-            }
-            // A consumer may have written to a topic that was created meanwhile.
-            partitions = self.copy_map(is_first).await?;
-        }
-
-        for (id, name) in partitions {
-            let is_skipped = is_skipped(&name);
-            // A copy that begins at a newer base may not fit the old copies of the skipped partitions.
-            let may_shorten = is_first && !self.is_partial;
-            self.run(id, &name, if is_skipped { Task::Skip } else { Task::Copy { may_shorten } }).await?;
-            if let Some(LogCopy { file, .. }) = self.copies.get_mut(&id) {
-                file.cursors_end = ends.get(&id).copied().unwrap_or(file.cursors_end);
-                file.is_skipped = is_skipped;
-            }
-        }
-        Ok(self.is_stable)
-    }
-
-    /// Copies `_cluster/0`. Returns the names of the partitions in it.
-    async fn copy_map(&mut self, may_shorten: bool) -> Result<BTreeMap<PartitionId, String>, BackupError> {
-        self.run(PartitionId::CLUSTER, &format!("{CLUSTER_TOPIC}/0"), Task::Copy { may_shorten }).await?;
-        let no_map = || BackupError::Refused("the node says that the cluster has no map".into());
-        let file = &self.copies.get(&PartitionId::CLUSTER).ok_or_else(no_map)?.file;
-        let mut reader = LogReader::new(self.disk, self.dir, file);
-        let map = read_map(&mut || reader.read(), &self.dir.join(file.file_name()))?.map;
-
-        self.check_incarnation(&map)?;
-        self.copies.retain(|id, _| *id == PartitionId::CLUSTER || map.plan_of(*id).is_some());
-        Ok(map.partitions().map(|(id, topic, _)| (id, format!("{topic}/{}", id.partition()))).collect())
-    }
-
-    /// Repeats a task until it is done. Returns the index after the last entry of the partition; 0 if that is unknown.
-    async fn run(&mut self, id: PartitionId, name: &str, task: Task) -> Result<u64, BackupError> {
-        self.advanced = Instant::now();
+    /// `timeout`: how long no replica may be available.
+    pub(super) async fn run(mut self, end: &pb::ReplicaEnd, timeout: Duration) -> Result<CopyResult, BackupError> {
+        let mut replica = end.clone();
         let mut restarts = 0;
-        loop {
-            match self.attempt(id, name, task).await {
-                Ok(end) => return Ok(end),
-                Err(Interruption::Deleted) => {
-                    self.is_stable = false;
-                    return Ok(0);
-                }
-                Err(Interruption::Overtaken) if restarts < MAX_PASSES => restarts += 1,
-                Err(Interruption::Overtaken) => {
-                    return Err(BackupError::Refused(format!(
-                        "the records of {name} are deleted faster than they are copied"
-                    )));
-                }
-                Err(Interruption::Retry(reason)) if self.advanced.elapsed() > TIMEOUT => {
-                    return Err(match name {
-                        "_cluster/0" => BackupError::Refused(format!(
-                            "cannot copy the cluster map, which needs a majority of its voters: {reason}"
-                        )),
-                        _ => BackupError::Unavailable { partition: name.to_owned(), reason },
-                    });
-                }
-                Err(Interruption::Retry(_)) => world::sleep(RETRY_PAUSE).await,
+        while restarts <= MAX_RESTARTS && (self.may_rebase || self.copy.next > 0 || replica.first == 0) {
+            let why = match self.attempt(&replica, end).await {
+                Ok(()) if self.has_new_base => return Ok(CopyResult::Rebased(self.copy)),
+                Ok(()) => return Ok(CopyResult::Copied(self.copy)),
+                Err(Interruption::Gone) => return Ok(CopyResult::Gone),
                 Err(Interruption::Failed(error)) => return Err(error),
+                Err(Interruption::Retry(why)) => Some(why),
+                Err(Interruption::Differs) => None,
+            };
+
+            // Find out whether the entries are purged.
+            match self.read(0, Wanted::End(true)).await {
+                Ok(Part::End(found)) if found.next < end.next => return Ok(CopyResult::Gone),
+                Ok(Part::End(found)) => replica = found,
+                Err(Interruption::Failed(error)) => return Err(error),
+                _ => {}
+            }
+
+            let is_overtaken = self.copy.next > 0 && replica.first > self.copy.next;
+            match why.filter(|_| !is_overtaken) {
+                Some(why) if self.advanced.elapsed() >= timeout => return Ok(CopyResult::Unavailable(why)),
+                Some(_) => world::sleep(RETRY_PAUSE).await,
+                None => {
+                    self.copy = empty_copy(self.copy.partition, self.now);
+                    restarts += 1;
+                }
             }
         }
+        Ok(CopyResult::Unavailable("its records are deleted faster than they are copied".into()))
     }
 
-    /// Copies from one replica, up to its present end.
-    async fn attempt(&mut self, id: PartitionId, name: &str, task: Task) -> Result<u64, Interruption> {
-        if let Task::Skip = task {
-            self.check_intact(id, name)?;
-            return self.begin(id, name, None).await.map(|()| 0);
+    /// `replica`: the one whose base is used, if one is needed.
+    async fn attempt(&mut self, replica: &pb::ReplicaEnd, end: &pb::ReplicaEnd) -> Result<(), Interruption> {
+        if self.copy.next == 0 && replica.first > 0 {
+            self.copy = self.copy_base(replica).await?;
+            self.has_new_base = true;
+        }
+        while self.copy.next < end.next {
+            self.copy_entries(end.next).await?;
         }
 
-        let (node, Part::End(end)) = self.read(id, 0, Wanted::End(true)).await? else { return Err(unexpected()) };
-        self.check_cluster(&end)?;
-        let Task::Copy { may_shorten } = task else { return Ok(end.next) };
-
-        let held = self.copies.get(&id).map(|copy| copy.chain.first..copy.chain.next);
-        let replaced = self.damaged.get(&id).map(|damaged| damaged.file.clone());
-        if held.as_ref().is_some_and(|held| held.end > end.next)
-            || replaced.as_ref().is_some_and(|file| file.next > end.next)
-        {
-            return Err(self.differs(name).into());
-        }
-
-        // A copy is started again if the cluster has purged entries that it lacks, or more than half of those it has.
-        let is_usable = |held: std::ops::Range<u64>| {
-            end.first <= if may_shorten { held.start.midpoint(held.end) } else { held.end }
-        };
-        if !held.is_none_or(is_usable) {
-            self.copies.remove(&id);
-            return Err(Interruption::Overtaken);
-        }
-
-        self.begin(id, name, (end.first > 0).then_some(node)).await?;
-
-        // Replace a damaged file only by the same log. If the log differs, the file may be the last copy of the old one.
-        if let Some(replaced) = replaced {
-            self.copy_entries(id, node, replaced.next).await?;
-            let file = &self.copies[&id].file;
-            if file.next == replaced.next && file.log_hash != replaced.log_hash {
-                return Err(self.differs(name).into());
-            }
-        }
-
-        self.copy_entries(id, node, end.next).await?;
-        let chain = &self.copies[&id].chain;
-        // The hashes can be compared only at the same index. A base that was taken meanwhile may reach beyond `end`.
-        if chain.next == end.next && chain.hash[..] != end.log_hash[..] {
-            return Err(self.differs(name).into());
-        }
-        Ok(end.next)
+        // The hashes can be compared only at the same index. A base that was taken meanwhile may reach beyond the end.
+        let fits = if self.copy.next == end.next { self.copy.log_hash == end.log_hash } else { self.has_new_base };
+        if fits { Ok(()) } else { Err(Interruption::Differs) }
     }
 
-    /// Creates a copy unless there is one. `base_from`: the node whose base the copy begins with.
-    async fn begin(&mut self, id: PartitionId, name: &str, base_from: Option<NodeId>) -> Result<(), Interruption> {
-        if self.copies.contains_key(&id) {
-            return Ok(());
+    async fn copy_base(&mut self, replica: &pb::ReplicaEnd) -> Result<LogCopy, Interruption> {
+        let mut copy = empty_copy(self.copy.partition, self.now);
+        let mut chain = LogChain::default();
+        while chain.first == 0 {
+            let Part::Base(chunk) = self.read(replica.node, Wanted::BaseOffset(chain.base_offset())).await? else {
+                return Err(unexpected().into());
+            };
+            chain.add(&LogPart::Base(chunk.clone()))?;
+            self.chunks.add(backup_block::Part::Base(chunk), &mut copy.ranges).await?;
+            self.advanced = Instant::now();
         }
 
-        let (mut copy, path, file) = loop {
-            self.serial += 1;
-            let copy = LogCopy { file: LogFile::new(name, id, self.serial), chain: LogChain::default() };
-            let path = self.dir.join(copy.file.file_name());
-            match self.disk.create_new(&path) {
-                Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
-                created => break (copy, path.clone(), created.map_err(failed("cannot create", &path))?),
-            }
+        let log_hash = chain.hash.to_vec().into();
+        Ok(LogCopy { first: chain.first, next: chain.next, log_hash, first_offset: replica.first_offset, ..copy })
+    }
+
+    /// Copies one block, from any replica.
+    async fn copy_entries(&mut self, to: u64) -> Result<(), Interruption> {
+        let Part::Entries(entries) = self.read(0, Wanted::Entries(pb::EntryRange { from: self.copy.next, to })).await?
+        else {
+            return Err(unexpected().into());
         };
 
-        // Sync the first line, so that the next run recognizes what a power cut leaves of the file.
-        let line = file::first_line(&copy.file.file_name());
-        file.write_all_at(0, &[line.as_bytes()])
-            .and_then(|()| file.sync_all())
-            .map_err(failed("cannot write", &path))?;
+        let part = backup_block::Part::Entries(entries);
+        let mut chain = LogChain::after(&self.copy).ok_or(Interruption::Differs)?;
+        chain.add(&LogPart::decode(part.clone())?)?;
+        self.chunks.add(part, &mut self.copy.ranges).await?;
 
-        while let Some(node) = base_from
-            && copy.chain.first == 0
-        {
-            self.is_stable = false;
-            let wanted = Wanted::BaseOffset(copy.chain.base_offset());
-            let (_, Part::Base(chunk)) = self.read(id, node, wanted).await? else { return Err(unexpected()) };
-            let content = chunk.encode_to_vec();
-            if let Some(base) = copy.chain.add(&LogPart::Base(chunk))? {
-                self.check_listener(name, &base)?;
-            }
-            copy.file.append(&*file, file::BASE, &content, &copy.chain).map_err(failed("cannot write", &path))?;
-            self.count(content.len());
-        }
-
-        self.copies.insert(id, copy);
-        self.unsynced.insert(id);
-        Ok(())
-    }
-
-    async fn copy_entries(&mut self, id: PartitionId, node: NodeId, to: u64) -> Result<(), Interruption> {
-        let LogFile { bytes, next: mut from, .. } = self.copies[&id].file;
-        if from >= to {
-            return Ok(());
-        }
-
-        let path = self.dir.join(self.copies[&id].file.file_name());
-        let file = self.disk.open(&path).map_err(failed("cannot open", &path))?;
-        file.truncate(bytes).map_err(failed("cannot write", &path))?;
-        self.unsynced.insert(id);
-
-        while from < to {
-            let wanted = Wanted::Entries(pb::EntryRange { from, to });
-            let (_, Part::Entries(content)) = self.read(id, node, wanted).await? else { return Err(unexpected()) };
-            let copy = self.copies.get_mut(&id).expect("the caller has added it");
-            copy.chain = add_entries(copy.chain.clone(), &content)?;
-            copy.file.append(&*file, file::ENTRIES, &content, &copy.chain).map_err(failed("cannot write", &path))?;
-            from = copy.chain.next;
-            self.count(content.len());
-        }
-        Ok(())
-    }
-
-    /// Sends a request. Returns the node that has the replica, and the part.
-    async fn read(&mut self, id: PartitionId, node: NodeId, wanted: Wanted) -> Result<(NodeId, Part), Interruption> {
-        let response = self.source.read(ReadReplicaRequest { partition: id.0, node, part: Some(wanted) }).await?;
-        match response.part.ok_or_else(unexpected)? {
-            Part::Retry(why) => Err(Interruption::Retry(why)),
-            Part::Deleted(_) => Err(Interruption::Deleted),
-            part => Ok((response.node, part)),
-        }
-    }
-
-    fn count(&mut self, bytes: usize) {
+        self.copy.next = chain.next;
+        self.copy.log_hash = chain.hash.to_vec().into();
         self.advanced = Instant::now();
-        self.new_bytes += bytes as u64;
-        (self.progress)(bytes as u64);
-    }
-
-    /// Refuses to go on without a partition whose file is damaged, because an empty one would replace it.
-    fn check_intact(&self, id: PartitionId, name: &str) -> Result<(), BackupError> {
-        let Some(DamagedCopy { error, .. }) = self.damaged.get(&id) else { return Ok(()) };
-        Err(BackupError::Refused(format!(
-            "{error}. It may be the only copy of {name}, and `restore --truncate-damaged` can read what is intact. Keep \
-             this backup, and name another directory"
-        )))
-    }
-
-    /// Refuses a new base that could make a partial backup impossible to restore. A *listener* is a service that reads other
-    /// partitions. If one of these was skipped, a restore must end the listener's log early, and then the logs of its own
-    /// listeners. That is impossible before a base that lacks a part of its history.
-    fn check_listener(&self, name: &str, base: &pb::PartitionSnapshot) -> Result<(), BackupError> {
-        let is_listener = base.decisions.as_ref().is_some_and(|decisions| !decisions.sources.is_empty());
-        if self.is_partial && is_listener && !self.earlier.is_empty() && !has_whole_history(base) {
-            return Err(BackupError::Refused(format!(
-                "{name} listens to other topics, and a retention has shortened it since the last run. So it may not fit \
-                 the old copies of those that are left out. Keep this backup, and name another directory"
-            )));
-        }
         Ok(())
     }
 
-    fn check_cluster(&mut self, end: &pb::ReplicaEnd) -> Result<(), Interruption> {
-        let found = ClusterId(end.cluster_id[..].try_into().map_err(|_| unexpected())?);
-        let expected = *self.cluster.get_or_insert(found);
-        if found == expected {
-            return Ok(());
+    /// `node`: 0 for any.
+    async fn read(&self, node: NodeId, wanted: Wanted) -> Result<Part, Interruption> {
+        let request = ReadReplicaRequest { partition: self.copy.partition, node, part: Some(wanted) };
+        match self.source.read(request).await?.part.ok_or_else(unexpected)? {
+            Part::Retry(why) => Err(Interruption::Retry(why)),
+            Part::Deleted(_) => Err(Interruption::Gone),
+            part => Ok(part),
         }
-        let dir = self.dir.display();
-        Err(Interruption::Failed(BackupError::Refused(format!(
-            "{dir} has a backup of cluster {expected}, and this is cluster {found}: name another directory"
-        ))))
-    }
-
-    /// Refuses another cluster with the same id: its map never had the incarnation that the manifest names. Log hashes cannot
-    /// detect such a cluster once the map's log is purged.
-    fn check_incarnation(&mut self, map: &Map) -> Result<(), BackupError> {
-        let all = map.nodes.values().map(|node| &node.incarnation).chain(map.removed_incarnations.values());
-        let mut all = all.filter(|incarnation| !incarnation.is_empty()).map(|incarnation| file::hex(incarnation));
-        match &self.incarnation {
-            Some(known) if !all.any(|found| found == *known) => return Err(self.differs("_cluster/0")),
-            Some(_) => {}
-            None => self.incarnation = all.next(),
-        }
-        Ok(())
-    }
-
-    fn differs(&self, name: &str) -> BackupError {
-        BackupError::Refused(format!(
-            "the cluster has another log of {name} than the backup in {}. Was it started again on empty disks, or \
-             was a node removed by force? Keep this backup, and name another directory",
-            self.dir.display()
-        ))
-    }
-
-    fn finish(self, as_of: Timestamp) -> Result<BackupSummary, BackupError> {
-        for copy in self.unsynced.iter().filter_map(|id| self.copies.get(id)) {
-            let path = self.dir.join(copy.file.file_name());
-            self.disk.open(&path).and_then(|file| file.sync_all()).map_err(failed("cannot write", &path))?;
-        }
-
-        let cluster = self.cluster.expect("a node has answered");
-        let manifest = Manifest {
-            cluster,
-            incarnation: self.incarnation.clone().unwrap_or_default(),
-            as_of,
-            logs: self.copies.values().map(|copy| copy.file.clone()).collect(),
-        };
-        manifest.write(self.disk.as_ref(), self.dir)?;
-        self.remove_unnamed(&manifest.logs)?;
-
-        let partitions = || manifest.logs.iter().filter(|file| file.id() != PartitionId::CLUSTER);
-        Ok(BackupSummary {
-            cluster,
-            as_of,
-            digest: manifest.digest(),
-            topics: partitions().filter(|file| file.partition == 0).count() as u32,
-            partitions: partitions().count() as u32,
-            bytes: manifest.logs.iter().map(|file| file.bytes).sum(),
-            new_bytes: self.new_bytes,
-            damaged: self.damaged.values().map(|damaged| damaged.error.to_string()).collect(),
-            skipped: partitions().filter(|file| file.is_skipped).map(|file| file.name.clone()).collect(),
-        })
-    }
-
-    fn remove_unnamed(&self, named: &[LogFile]) -> Result<(), BackupError> {
-        let named: BTreeSet<String> = named.iter().map(LogFile::file_name).collect();
-        for name in self.disk.list(self.dir).map_err(failed("cannot list", self.dir))? {
-            if !named.contains(&name)
-                && (self.earlier.contains(&name) || file::is_log_file(self.disk.as_ref(), self.dir, &name))
-            {
-                let path = self.dir.join(name);
-                self.disk.remove_file(&path).map_err(failed("cannot remove", &path))?;
-            }
-        }
-        Ok(())
     }
 }
 
-/// Whether `given` names the partition `name`, or its topic.
-fn is_named(given: &str, name: &str) -> bool {
-    name == given || name.split('/').next() == Some(given)
-}
-
-fn add_entries(mut chain: LogChain, content: &Bytes) -> Result<LogChain, BlockError> {
-    chain.add(&LogPart::decode(file::ENTRIES, content.clone())?).map(|_| chain)
-}
-
-fn unexpected() -> Interruption {
-    Interruption::Failed(BackupError::Refused("a node sent an unexpected answer: it may run another build".into()))
+pub(super) fn unexpected() -> BackupError {
+    BackupError::Refused("a node sent an unexpected answer: it may run another build".into())
 }

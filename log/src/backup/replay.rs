@@ -3,8 +3,10 @@
 //! A purged log begins after a checkpoint, its *base*. Two files may belong to a base: a *table* with the service's state, and
 //! an *archive* with the earlier entries that are still needed.
 use super::{
-    BackupError, Progress, damaged, failed,
-    file::LogPart,
+    BackupError, Progress,
+    chain::LogPart,
+    damaged, failed,
+    points::PointQuery,
     source::{OpenSource, RestoreSource, read_map},
 };
 use crate::{
@@ -15,7 +17,7 @@ use crate::{
         AppliedState, Checkpoints, FoldOptions, Machine, Owner, ReceivedSnapshot, checkpoint::has_whole_history,
         fold::SnapshotError,
     },
-    world::{Disk, Halter, OnHalt},
+    world::{Env, Halter, OnHalt},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,14 +35,21 @@ pub struct BackupReplay {
 }
 
 impl BackupReplay {
-    /// Opens the backup in `dir`. `scratch` is an empty directory with space for the state of one partition.
+    /// Downloads a restore point. `scratch` is an empty directory with space for it, and for the state of one partition.
     ///
     /// # Errors
-    /// `dir` has no complete backup, or its cluster map cannot be read.
-    pub fn open(disk: &Arc<dyn Disk>, dir: &Path, scratch: &Path) -> Result<Self, BackupError> {
-        let source = OpenSource::open(disk, &RestoreSource::Backup(dir.into()))?;
+    /// There is no such point, or it cannot be read.
+    pub async fn open(
+        query: &PointQuery,
+        env: &Env,
+        scratch: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Self, BackupError> {
+        let disk = &env.disk;
+        let source =
+            OpenSource::open(&RestoreSource::Backup(query.clone()), env, scratch, &[], false, progress).await?;
         let log = source.log(PartitionId::CLUSTER, FoldOptions::default(), |_| true);
-        let mut log = log.ok_or("it has no cluster map").map_err(damaged(dir))?;
+        let mut log = log.ok_or_else(|| BackupError::Refused("the backup has no cluster map".into()))?;
         let map = read_map(&mut log.read, &log.path)?.map;
 
         let owner = Owner { cluster: source.cluster(), node: 0, incarnation: [0; 16] };

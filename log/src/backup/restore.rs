@@ -8,10 +8,11 @@
 //! *trim* deletes the records below an offset. A *listener* is a partition of a service that reads other partitions.
 use super::{
     BackupError, Progress,
+    chain::LogPart,
     cut::{Cut, hold_cursors, take_trim},
     damaged, failed,
-    file::LogPart,
-    source::{OpenSource, RestoreSource, Salvaged, SourceLog, read_map},
+    points::RestorePoint,
+    source::{OpenSource, RestoreSource, Salvaged, SourceLog, check_space, read_map},
     unpack::UnpackedArchive,
 };
 use crate::{
@@ -50,9 +51,7 @@ const COMMITS_PER_BATCH: usize = 256;
 pub struct RestoreRequest {
     /// The backup, or the data directories.
     pub source: RestoreSource,
-    /// The [digest](super::BackupSummary::digest) that the backup must have. Then any damage is an error.
-    pub digest: Option<String>,
-    /// The new data directory. It must be empty or missing.
+    /// The new data directory. It must be empty or missing. A backup is first downloaded there, so it needs twice its size.
     pub dir: PathBuf,
     /// Id of the new cluster. It must differ from that of the old one.
     pub cluster: ClusterId,
@@ -70,8 +69,8 @@ pub struct RestoreRequest {
 pub struct RestoreSummary {
     /// The cluster that the directory was restored from.
     pub old_cluster: ClusterId,
-    /// The directory has everything that was acknowledged before this time. `None`: the source was data directories.
-    pub as_of: Option<Timestamp>,
+    /// The point that was restored. `None`: the source was data directories.
+    pub point: Option<RestorePoint>,
     /// The only node of the new cluster. Start it with [`Config::joined()`], and let further nodes join it.
     pub node: JoinedNode,
     /// Number of topics, without `_cluster`.
@@ -101,8 +100,8 @@ pub async fn restore(
     let cluster = request.cluster;
     refuse_used(disk.as_ref(), dir)?;
 
-    let source = OpenSource::open(disk, &request.source)?;
-    request.digest.iter().try_for_each(|digest| source.verify(digest))?;
+    let truncate_damaged = request.truncate_damaged;
+    let source = OpenSource::open(&request.source, env, dir, &request.without, truncate_damaged, progress).await?;
     let old_cluster = source.cluster();
     if old_cluster == cluster {
         return Err(BackupError::Refused(format!(
@@ -126,11 +125,11 @@ pub async fn restore(
     let wal = Wal::open(disk, WalOptions { hot_tail_bytes: 0, supply: None, ..wal_options(&config) })?;
 
     let replicas = Vec::from_iter(logs.into_iter().map(|log| Replica::new(log, &map, &wal)));
-    let truncate_damaged = request.truncate_damaged && request.digest.is_none();
     let writer = Writer {
         disk,
         dir,
         checkpoints: &checkpoints,
+        old_cluster,
         cut: Cut::new(&map, last_node),
         truncate_damaged,
         may_lack_records: truncate_damaged || !replicas.iter().all(|replica| replica.source.is_current()),
@@ -147,7 +146,7 @@ pub async fn restore(
     identity.set_joined(disk.as_ref(), dir).map_err(failed("cannot write the identity in", dir))?;
     let topics = map.topics.len() as u32;
     let partitions = map.partitions().count() as u32;
-    Ok(RestoreSummary { old_cluster, as_of: source.as_of(), node, topics, partitions, left_out, warnings })
+    Ok(RestoreSummary { old_cluster, point: source.point(), node, topics, partitions, left_out, warnings })
 }
 
 /// The map of the new cluster, before `ClusterRestored`.
@@ -167,7 +166,7 @@ impl NewMap {
     fn read(source: &OpenSource, without: &[String]) -> Result<Self, BackupError> {
         let mut log = map_log(source)?;
         let replay = read_map(&mut log.read, &log.path)?;
-        let last_node = replay.last_node();
+        let last_node = replay.last_node().max(source.last_node());
         let no_id_left =
             || BackupError::Refused(format!("the cluster has had node {last_node}, and no higher id is left"));
         let node_id = last_node.checked_add(1).ok_or_else(no_id_left)?;
@@ -207,16 +206,6 @@ fn refuse_used(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
         return Err(BackupError::Refused(format!("{} is not empty: name a new directory", dir.display())));
     }
     Ok(())
-}
-
-fn check_space(disk: &dyn Disk, dir: &Path, needed: u64) -> Result<(), BackupError> {
-    match disk.free_bytes(dir).map_err(failed("cannot look at", dir))? {
-        free if free < needed => Err(BackupError::Refused(format!(
-            "the restore needs about {needed} bytes in {}, and {free} are free",
-            dir.display()
-        ))),
-        _ => Ok(()),
-    }
 }
 
 /// A partition, and its log in the source.
@@ -415,7 +404,10 @@ impl Replica {
 
     /// A warning if the log lacks records from before the time of the source.
     fn warning(&self) -> Option<String> {
-        let why = self.damage.as_deref().or(self.source.is_skipped.then_some("the backup was made without it"))?;
+        let why = self
+            .damage
+            .as_deref()
+            .or(self.source.is_skipped.then_some("it was left out of the backup, or was not available"))?;
         Some(format!(
             "{} ends at offset {}, and lacks all later records and cursor commits: {why}",
             self.name,
@@ -476,6 +468,7 @@ struct Writer<'a> {
     disk: &'a Arc<dyn Disk>,
     dir: &'a Path,
     checkpoints: &'a Checkpoints,
+    old_cluster: ClusterId,
     cut: Cut,
     truncate_damaged: bool,
     /// Some log may end long before the others.
@@ -524,7 +517,7 @@ impl Writer<'_> {
             // Write the batch even if it trims nothing, because it sets the log time.
             let trim = seal_cursors(&[CursorChange::trim(offset)], time);
 
-            let events = (id == PartitionId::CLUSTER).then(|| map_events(&replicas, &self.cut, deleted, node, time));
+            let events = (id == PartitionId::CLUSTER).then(|| self.map_events(&replicas, deleted, node, time));
             let commits = replica.missing_commits();
             let commits = commits.chunks(COMMITS_PER_BATCH).map(|commits| seal_cursors(commits, time));
             let batches = [trim].into_iter().chain(commits).chain(events.transpose()?);
@@ -616,6 +609,31 @@ impl Writer<'_> {
         Ok(())
     }
 
+    /// The batch that turns the old cluster map into that of the new cluster.
+    fn map_events(
+        &self,
+        replicas: &[Replica],
+        deleted: &[Event],
+        node: &JoinedNode,
+        time: Timestamp,
+    ) -> Result<Batch, BackupError> {
+        // Uncommitted records are restored, too. But readers may have got other records at their offsets.
+        let end = |id: PartitionId| pb::PartitionEnd { partition: id.0, offset: self.cut.end(id) };
+        let ends = replicas.iter().map(|replica| end(replica.log.id())).filter(|end| end.offset > 0).collect();
+        let restored = pb::ClusterRestored {
+            node: node.id,
+            incarnation: node.incarnation.to_vec().into(),
+            time: time.0,
+            ends,
+            old_cluster: self.old_cluster.0.to_vec().into(),
+        };
+
+        let events = deleted.iter().cloned().chain([Event::ClusterRestored(restored)]);
+        let record = |event| NewRecord::new(pb::ClusterEvent { event: Some(event) }.encode_to_vec());
+        let batch = Batch::encode(&events.map(record).collect::<Vec<_>>(), &Limits::default(), time);
+        batch.map_err(|error| BackupError::Refused(format!("cannot write the cluster map: {error}")))
+    }
+
     /// Refuses a base that is too new for another log. A log cannot end before its base. A backup chooses bases that fit
     /// together, but data directories may have any.
     fn check_bases(&self, replicas: &[Replica]) -> Result<(), BackupError> {
@@ -677,26 +695,6 @@ impl<'a> Listener<'a> {
 fn too_far_apart(ahead: &str, behind: &str) -> BackupError {
     BackupError::Refused(format!(
         "the log of {ahead} begins after that of {behind} ends, so they do not fit together. Add the directories of other \
-         nodes, restore a backup, or leave a topic out with --without"
+         nodes, restore an earlier point of a backup, or leave a topic out with --without"
     ))
-}
-
-/// The batch that turns the old cluster map into that of the new cluster.
-fn map_events(
-    replicas: &[Replica],
-    cut: &Cut,
-    deleted: &[Event],
-    node: &JoinedNode,
-    time: Timestamp,
-) -> Result<Batch, BackupError> {
-    // Uncommitted records are restored, too. But readers may have got other records at their offsets.
-    let end = |id: PartitionId| pb::PartitionEnd { partition: id.0, offset: cut.end(id) };
-    let ends = replicas.iter().map(|replica| end(replica.log.id())).filter(|end| end.offset > 0).collect();
-    let restored =
-        pb::ClusterRestored { node: node.id, incarnation: node.incarnation.to_vec().into(), time: time.0, ends };
-
-    let events = deleted.iter().cloned().chain([Event::ClusterRestored(restored)]);
-    let record = |event| NewRecord::new(pb::ClusterEvent { event: Some(event) }.encode_to_vec());
-    let batch = Batch::encode(&events.map(record).collect::<Vec<_>>(), &Limits::default(), time);
-    batch.map_err(|error| BackupError::Refused(format!("cannot write the cluster map: {error}")))
 }

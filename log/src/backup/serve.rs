@@ -1,18 +1,19 @@
 //! The methods of `Log` for backups and restores. They serve replicas to a backup, and tell readers whether their stored
 //! offsets have survived a restore. They also query and end the *hold*: a restored cluster runs no services and no retention
 //! until it is resumed.
+use super::ends::{read_ends, read_replica_at};
 use crate::{
     cluster::CLUSTER_TOPIC,
     error::LogError,
     id::{NodeId, Offset, PartitionId},
     log::Log,
-    peer::{MemberList as _, ReplicaRequestError},
+    peer::MemberList as _,
 };
 use corduroy_proto::{
     Consistency, Timestamp,
     v1::{
-        ClusterRestored, ClusterResumed, ReadReplicaRequest, ReadReplicaResponse, cluster_event::Event, peer_request,
-        peer_response, read_replica_response::Part,
+        ClusterRestored, ClusterResumed, ReadReplicaRequest, ReadReplicaResponse, cluster_event::Event,
+        read_replica_request::Part as Wanted, read_replica_response::Part,
     },
 };
 
@@ -22,8 +23,13 @@ impl Log {
     #[doc(hidden)]
     pub async fn read_replica(&self, request: ReadReplicaRequest) -> ReadReplicaResponse {
         let answer = |part| ReadReplicaResponse { node: self.node(), part: Some(part) };
-        let id = PartitionId(request.partition);
+        if let Some(Wanted::AllEnds(_)) = request.part {
+            return answer(
+                Box::pin(read_ends(self)).await.map_or_else(|error| Part::Retry(error.to_string()), Part::AllEnds),
+            );
+        }
 
+        let id = PartitionId(request.partition);
         // This node may not know a new topic yet.
         if self.replicas_of(id).is_none()
             && let Err(error) = self.controller().refresh_map().await
@@ -37,7 +43,7 @@ impl Log {
 
         let mut reasons = Vec::new();
         for node in nodes {
-            match self.read_replica_at(node, request).await {
+            match read_replica_at(self, node, request).await {
                 Ok(ReadReplicaResponse { part: Some(Part::Retry(why)), .. }) => reasons.push(why),
                 Ok(response) => return response,
                 Err(error) => reasons.push(error.to_string()),
@@ -50,24 +56,6 @@ impl Log {
         match id {
             PartitionId::CLUSTER => Some(self.controller().members.active()),
             _ => self.controller().map.get().plan_of(id).map(|plan| plan.replicas.clone()),
-        }
-    }
-
-    async fn read_replica_at(
-        &self,
-        node: NodeId,
-        request: ReadReplicaRequest,
-    ) -> Result<ReadReplicaResponse, ReplicaRequestError> {
-        let id = PartitionId(request.partition);
-        if node == self.node() {
-            let partition = self.controller().hosted.partition(id).ok_or(ReplicaRequestError::NotOpen(node))?;
-            return Ok(partition.read_replica(request.part).await);
-        }
-
-        let link = self.peers().bulk(node).ok_or(ReplicaRequestError::NoLink(node))?;
-        match link.request(id, peer_request::Body::ReadReplica(request), self.timing().read_timeout).await? {
-            peer_response::Body::ReadReplica(response) => Ok(response),
-            _ => Err(ReplicaRequestError::UnexpectedAnswer(node)),
         }
     }
 

@@ -3,9 +3,12 @@
 //! A purged log begins after a checkpoint, its *base*, whose *archive* has the earlier entries that are still needed. If the
 //! base or an entry is damaged in one data directory, it is taken from another directory, or a later checkpoint replaces it.
 use super::{
-    BackupError, damaged,
-    file::{LogChain, LogPart, LogReader},
-    manifest::{self, Manifest},
+    BackupError, Progress,
+    chain::{LogChain, LogPart},
+    damaged,
+    download::{Download, DownloadRequest},
+    failed,
+    points::{PointQuery, RestorePoint},
     unpack::UnpackedArchive,
 };
 use crate::{
@@ -17,10 +20,10 @@ use crate::{
         checkpoint::{BaseImage, UnreadableCheckpoint},
     },
     raft::log_id_to_wire,
-    wal::{LogHash, OfflinePartition, WalEntry, frame::HEADER_LEN, lock_offline},
-    world::{Disk, DiskLock},
+    wal::{LogHash, OfflinePartition, WalEntry},
+    world::{Disk, Env},
 };
-use corduroy_proto::{Timestamp, v1 as pb};
+use corduroy_proto::v1 as pb;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -28,10 +31,10 @@ use std::{
 };
 
 /// What a cluster is restored from. A restore does not change its source.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum RestoreSource {
-    /// A directory that [`back_up`](super::back_up) has written.
-    Backup(PathBuf),
+    /// A restore point of a backup.
+    Backup(PointQuery),
     /// Data directories of stopped nodes of one cluster. Of each partition the newest replica is used. Acknowledged
     /// records are lost if only other nodes had them.
     Nodes(Vec<PathBuf>),
@@ -51,12 +54,12 @@ pub(super) struct SourceLog {
     pub committed: u64,
     /// Cursor commits from this index on may be ahead of the other logs. `None`: any commit may be.
     pub cursors_end: Option<u64>,
-    /// The last run of the backup has not copied this log.
+    /// The backup may lack acknowledged entries of this log.
     pub is_skipped: bool,
 }
 
 impl SourceLog {
-    /// Whether the last run of a backup copied this log. Then it has all records that the bases of other logs depend on.
+    /// Whether a backup has copied this log up to its restore point. Then it has all records that the bases of other logs depend on.
     pub(super) fn is_current(&self) -> bool {
         self.cursors_end.is_some() && !self.is_skipped
     }
@@ -70,31 +73,29 @@ pub(super) enum Salvaged {
     Records { read: Box<ReadPart<'static>>, cursors: Vec<pb::CursorState> },
 }
 
-/// An open source, which stays locked.
+/// An open source. Data directories stay locked.
 pub(super) enum OpenSource {
-    Backup { disk: Arc<dyn Disk>, dir: PathBuf, manifest: Manifest, _lock: Option<Box<dyn DiskLock>> },
+    Backup(Download),
     Nodes(Vec<Arc<StoppedNode>>),
 }
 
 impl OpenSource {
-    pub(super) fn open(disk: &Arc<dyn Disk>, source: &RestoreSource) -> Result<Self, BackupError> {
+    /// Opens a source. For a backup, the other arguments are those of a [`DownloadRequest`].
+    pub(super) async fn open(
+        source: &RestoreSource,
+        env: &Env,
+        scratch: &Path,
+        without: &[String],
+        truncate_damaged: bool,
+        progress: Progress<'_>,
+    ) -> Result<Self, BackupError> {
         match source {
-            RestoreSource::Backup(dir) => Self::open_backup(disk, dir),
-            RestoreSource::Nodes(dirs) => Self::open_nodes(disk, dirs),
+            RestoreSource::Backup(query) => {
+                let request = DownloadRequest { query, scratch, without, truncate_damaged };
+                Box::pin(Download::run(&request, env, progress)).await.map(OpenSource::Backup)
+            }
+            RestoreSource::Nodes(dirs) => Self::open_nodes(&env.disk, dirs),
         }
-    }
-
-    fn open_backup(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, BackupError> {
-        // Check for a manifest first, so that no lock file is created in a foreign directory.
-        read_manifest(disk.as_ref(), dir)?;
-        let lock = match lock_offline(disk.as_ref(), dir) {
-            // The directory may be read-only. Then no backup is being written to it, either.
-            Err(crate::error::OpenError::Io { .. }) => None,
-            locked => locked?,
-        };
-
-        let manifest = read_manifest(disk.as_ref(), dir)?;
-        Ok(OpenSource::Backup { disk: disk.clone(), dir: dir.to_owned(), manifest, _lock: lock })
     }
 
     fn open_nodes(disk: &Arc<dyn Disk>, dirs: &[PathBuf]) -> Result<Self, BackupError> {
@@ -121,34 +122,33 @@ impl OpenSource {
         }
     }
 
-    /// Checks that this is the backup with this digest, and reads all of it.
-    pub(super) fn verify(&self, digest: &str) -> Result<(), BackupError> {
-        let OpenSource::Backup { disk, dir, manifest, .. } = self else {
-            return Err(BackupError::Refused("only a backup has a digest".into()));
-        };
-        manifest.check_digest(dir, digest)?;
-        manifest.logs.iter().try_for_each(|file| LogReader::new(disk, dir, file).verify().map(drop))
-    }
-
     pub(super) fn cluster(&self) -> ClusterId {
         match self {
-            OpenSource::Backup { manifest, .. } => manifest.cluster,
+            OpenSource::Backup(download) => download.point.cluster,
             OpenSource::Nodes(nodes) => nodes[0].cluster(),
         }
     }
 
-    /// The source has everything that was acknowledged before this time. `None`: there is no such promise.
-    pub(super) fn as_of(&self) -> Option<Timestamp> {
+    /// `None`: the source is data directories.
+    pub(super) fn point(&self) -> Option<RestorePoint> {
         match self {
-            OpenSource::Backup { manifest, .. } => Some(manifest.as_of),
+            OpenSource::Backup(download) => Some(download.point),
             OpenSource::Nodes(_) => None,
+        }
+    }
+
+    /// The highest node id that the logs may name beyond those in the cluster map.
+    pub(super) fn last_node(&self) -> NodeId {
+        match self {
+            OpenSource::Backup(download) => download.last_node,
+            OpenSource::Nodes(_) => 0,
         }
     }
 
     /// Damage that may have cost records, each as a sentence.
     pub(super) fn warnings(&self) -> Vec<String> {
         match self {
-            OpenSource::Backup { .. } => Vec::new(),
+            OpenSource::Backup(download) => download.warnings.clone(),
             OpenSource::Nodes(nodes) => nodes.iter().filter_map(|node| node.wal.warning()).collect(),
         }
     }
@@ -156,11 +156,7 @@ impl OpenSource {
     /// Approximate size of the restored WAL in bytes.
     pub(super) fn restored_bytes(&self) -> u64 {
         match self {
-            OpenSource::Backup { manifest, .. } => {
-                let headers = |first: u64, next: u64| next.saturating_sub(first).saturating_mul(HEADER_LEN as u64);
-                let sizes = manifest.logs.iter().map(|file| file.bytes.saturating_add(headers(file.first, file.next)));
-                sizes.fold(0, u64::saturating_add)
-            }
+            OpenSource::Backup(download) => download.restored_bytes(),
             OpenSource::Nodes(nodes) => nodes.iter().map(|node| node.wal_bytes()).max().unwrap_or(0),
         }
     }
@@ -173,19 +169,7 @@ impl OpenSource {
         is_replica: impl Fn(NodeId) -> bool,
     ) -> Option<SourceLog> {
         match self {
-            OpenSource::Backup { disk, dir, manifest, .. } => {
-                let file = manifest.logs.iter().find(|file| file.id() == id)?;
-                let mut reader = LogReader::new(disk, dir, file);
-                let path = dir.join(file.file_name());
-                Some(SourceLog {
-                    path,
-                    read: Box::new(move || reader.read()),
-                    salvage: None,
-                    committed: u64::MAX,
-                    cursors_end: Some(file.cursors_end),
-                    is_skipped: file.is_skipped,
-                })
-            }
+            OpenSource::Backup(download) => download.log(id),
             OpenSource::Nodes(nodes) => {
                 let replicas = nodes.iter().filter(|node| is_replica(node.wal.identity().node));
                 let replicas = replicas.filter_map(|node| Some((node, node.replica(id)?)));
@@ -197,12 +181,14 @@ impl OpenSource {
     }
 }
 
-/// Reads the manifest of a backup. Refuses a directory without one.
-fn read_manifest(disk: &dyn Disk, dir: &Path) -> Result<Manifest, BackupError> {
-    Manifest::read(disk, dir)?.ok_or_else(|| {
-        let path = dir.join(manifest::FILE);
-        BackupError::Refused(format!("{} is no complete backup: {} is missing", dir.display(), path.display()))
-    })
+pub(super) fn check_space(disk: &dyn Disk, dir: &Path, needed: u64) -> Result<(), BackupError> {
+    match disk.free_bytes(dir).map_err(failed("cannot look at", dir))? {
+        free if free < needed => Err(BackupError::Refused(format!(
+            "the restore needs about {needed} bytes in {}, and {free} are free",
+            dir.display()
+        ))),
+        _ => Ok(()),
+    }
 }
 
 impl StoppedNode {

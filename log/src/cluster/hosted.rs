@@ -6,6 +6,7 @@ use crate::{
     vitals::{QuietGroup, QuietGroups},
     world::Instant,
 };
+use corduroy_proto::v1::NodeProgress;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
@@ -30,6 +31,11 @@ impl HostedPartitions {
 
     pub(crate) fn all(&self) -> Vec<Partition> {
         self.lock().values().cloned().collect()
+    }
+
+    /// How far each replica has applied and stored its log.
+    pub(crate) fn progress(&self) -> NodeProgress {
+        NodeProgress { replicas: self.all().iter().map(Partition::progress).collect() }
     }
 
     /// The partitions among `ids` that do not run on this node.

@@ -284,6 +284,7 @@ fn node_context(
         copy_limit: CopyLimit::new(config.limits.move_bytes_per_second),
         vitals: cluster.vitals.clone(),
         quiet: cluster.hosted.quiet.clone(),
+        backup: Default::default(),
     })
 }
 

@@ -109,6 +109,10 @@ pub(crate) struct AppliedPosition {
 }
 
 impl AppliedPosition {
+    fn of(fold: &Fold) -> Self {
+        AppliedPosition { last: fold.last, end: fold.end, hash: fold.hash, batch_bytes: fold.bytes }
+    }
+
     /// Raft index after the last applied entry.
     pub(crate) fn next_index(&self) -> u64 {
         self.last.map_or(0, |last| last.index + 1)
@@ -383,9 +387,13 @@ impl AppliedState {
 
     /// How far the log is applied.
     pub(crate) fn position(&self) -> AppliedPosition {
-        let state = self.state();
-        let Fold { last, end, hash, bytes, .. } = state.fold;
-        AppliedPosition { last, end, hash, batch_bytes: bytes }
+        AppliedPosition::of(&self.state().fold)
+    }
+
+    /// How far the log is applied, and the encoded membership there. That is empty if there is none yet.
+    pub(crate) fn position_and_membership(&self) -> (AppliedPosition, Bytes) {
+        let fold = &self.state().fold;
+        (AppliedPosition::of(fold), fold.membership.as_ref().map(|(_, encoded)| encoded.clone()).unwrap_or_default())
     }
 
     /// The machine's state as input for its index, if it has one.

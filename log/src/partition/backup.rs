@@ -1,16 +1,22 @@
 //! Reads this replica for a backup: its end, its base (the checkpoint after which its log begins), and its entries as they are stored.
-use super::{Partition, checkpoint::BaseImage};
+use super::{Partition, applied::AppliedPosition, checkpoint::BaseImage};
 use crate::{
     error::LogError,
+    id::PartitionId,
     raft,
     world::{self, Instant},
 };
 use corduroy_proto::{
-    Consistency,
+    Consistency, Timestamp,
     v1::{self as pb, read_replica_request, read_replica_response::Part},
 };
 use prost::Message as _;
-use std::{collections::BTreeMap, io, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Mutex, MutexGuard},
+    time::Duration,
+};
 
 /// Approximate bytes of entries in one response.
 const READ_BYTES: u64 = 2 << 20;
@@ -26,6 +32,46 @@ pub(super) struct BackupLeases {
     positions: BTreeMap<u64, Instant>,
     /// The base that is being read. Verifying it for each chunk would take too long.
     base: Option<BaseImage>,
+}
+
+/// How far the continuous backup has come, as the node that copies has last told this one.
+#[derive(Default)]
+pub(crate) struct BackupPosition(Mutex<Option<KnownPosition>>);
+
+struct KnownPosition {
+    as_of: Timestamp,
+    /// The first entry of each partition that is not stored.
+    next: BTreeMap<PartitionId, u64>,
+    /// After this time the entries are not kept any more, because the store may be down for long.
+    expires: Instant,
+}
+
+impl BackupPosition {
+    pub(crate) fn set(&self, position: &pb::BackupPosition) {
+        /// A node must not fill its disk on the word of another one.
+        const MAX_LEASE: Duration = Duration::from_hours(1);
+
+        let as_of = Timestamp(position.as_of);
+        let next = position.next.iter().map(|next| (PartitionId(next.partition), next.index)).collect();
+        let expires = Instant::now() + MAX_LEASE.min(Duration::from_micros(position.lease));
+        *self.lock() = Some(KnownPosition { as_of, next, expires });
+    }
+
+    /// The backup has everything that was acknowledged before this time.
+    pub(crate) fn as_of(&self) -> Option<Timestamp> {
+        self.lock().as_ref().map(|known| known.as_of)
+    }
+
+    /// The first entry of a partition that the backup needs. `None`: no backup runs.
+    pub(super) fn next(&self, partition: PartitionId) -> Option<u64> {
+        let known = self.lock();
+        let known = known.as_ref().filter(|known| Instant::now() < known.expires)?;
+        Some(known.next.get(&partition).copied().unwrap_or(0))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<KnownPosition>> {
+        self.0.lock().expect("no panic while it is locked")
+    }
 }
 
 /// Why a request of a backup cannot be answered. The backup gets the text, and tries again.
@@ -50,7 +96,7 @@ impl Partition {
             Some(read_replica_request::Part::End(_)) => self.read_end().await,
             Some(read_replica_request::Part::BaseOffset(offset)) => self.read_base_chunk(offset).await,
             Some(read_replica_request::Part::Entries(range)) => self.read_stored_entries(range).await,
-            None => Err(ReplicaReadError::UnknownRequest),
+            Some(read_replica_request::Part::AllEnds(_)) | None => Err(ReplicaReadError::UnknownRequest),
         };
 
         let node = self.core.host.node;
@@ -60,12 +106,35 @@ impl Partition {
 
     async fn read_end(&self) -> Result<Part, ReplicaReadError> {
         self.core.await_consistency(Consistency::Linearizable).await?;
+        Ok(Part::End(self.applied_end()))
+    }
 
-        let first = self.core.applied.base().map_or(0, |base| base.index);
-        let applied = self.core.applied.position();
-        let cluster_id = self.core.host.wal.cluster().0.to_vec().into();
-        let log_hash = applied.hash.to_vec().into();
-        Ok(Part::End(pb::ReplicaEnd { cluster_id, first, next: applied.next_index(), log_hash }))
+    /// The applied part of this replica's log.
+    pub(crate) fn applied_end(&self) -> pb::ReplicaEnd {
+        self.replica_end(self.core.applied.position())
+    }
+
+    fn replica_end(&self, applied: AppliedPosition) -> pb::ReplicaEnd {
+        pb::ReplicaEnd {
+            node: self.core.host.node,
+            first: self.core.applied.base().map_or(0, |base| base.index),
+            next: applied.next_index(),
+            log_hash: applied.hash.to_vec().into(),
+            first_offset: self.core.applied.log_start().position.offset,
+        }
+    }
+
+    /// How far this replica has applied and stored its log. This does not wake a quiet group.
+    pub(crate) fn progress(&self) -> pb::ReplicaProgress {
+        let (applied, membership) = self.core.applied.position_and_membership();
+        let membership = pb::Membership::decode(membership).unwrap_or_default();
+        let voters = <[_; 1]>::try_from(membership.configs).map(|[set]| set.voters).unwrap_or_default();
+
+        // A replica that has moved away and back may have acknowledged entries that it lacks now.
+        let wal = self.core.log.wal();
+        let last = [wal.last(), wal.last_before_reset(), applied.last].into_iter().flatten().map(|id| id.index).max();
+        let stored = last.map_or(0, |index| index + 1);
+        pb::ReplicaProgress { partition: self.id().0, end: Some(self.replica_end(applied)), stored, voters }
     }
 
     async fn read_base_chunk(&self, offset: u64) -> Result<Part, ReplicaReadError> {

@@ -96,6 +96,7 @@ pub(crate) struct NodeContext {
     pub copy_limit: Arc<CopyLimit>,
     pub vitals: Arc<Vitals>,
     pub quiet: Arc<QuietGroups<Instant>>,
+    pub backup: backup::BackupPosition,
 }
 
 /// This node's replica of a partition. Clones share it.

@@ -356,7 +356,8 @@ impl Partition {
         let core = &self.core;
         let log = core.log.wal();
         let checkpoints = core.host.checkpoints.checkpoints();
-        let backup = self.backup_position();
+        let continuous = core.host.backup.next(core.id);
+        let backup = self.backup_position().into_iter().chain(continuous).min();
         checkpoints.remove_before_base(log).await?;
         if core.applied.lacks_machine() {
             return Ok(Some(RetentionDelay::Storage("the service does not run on this node".into())));
@@ -406,7 +407,9 @@ impl Partition {
         // Once a retention is removed, the answers among its deleted records expire by themselves. Only a low disk cannot wait.
         let matters = !rules.keeps_history || rules.is_low;
         let for_answers = (matters && unneeded_end < trimmed_end).then_some(RetentionDelay::Idempotency);
-        Ok(for_answers.or((goal_end < unneeded_end).then_some(RetentionDelay::Backup)))
+        // A continuous backup is always one interval behind.
+        let for_backup = (goal_end < unneeded_end && continuous.is_none()).then_some(RetentionDelay::Backup);
+        Ok(for_answers.or(for_backup))
     }
 
     /// Prepares a base at one of these entries. `goal` is the last entry that nobody needs. `None`: no purge is due.

@@ -1,7 +1,7 @@
 //! A cluster of simulated nodes, for tests of code that uses the log.
 mod backup;
 
-pub use backup::RestoredCluster;
+pub use backup::{RestoredCluster, SimBackup};
 
 use super::{Sim, lock};
 use crate::world::{TaskError, TaskHandle};

@@ -369,11 +369,6 @@ impl Wal {
         PartitionLog::new(self.clone(), core.clone())
     }
 
-    /// The cluster that the WAL belongs to.
-    pub(crate) fn cluster(&self) -> ClusterId {
-        self.inner.options.cluster
-    }
-
     /// The usual size of a segment.
     pub(crate) fn segment_bytes(&self) -> u64 {
         self.inner.options.segment_bytes

@@ -23,6 +23,9 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     fn open_read(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
     /// Replaces `to` by `from`, atomically as far as readers are concerned.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// As [`Disk::rename`], but fails with `AlreadyExists` if `to` exists.
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()>;
+
     /// Removes a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Makes the names in a directory durable.

@@ -71,6 +71,11 @@ impl Disk for Fenced<Arc<dyn Disk>> {
         self.inner.rename(from, to)
     }
 
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        check(&self.halter)?;
+        self.inner.rename_new(from, to)
+    }
+
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         check(&self.halter)?;
         self.inner.remove_file(path)

@@ -293,13 +293,23 @@ impl App {
     }
 
     fn apply_steps(&self, settings: &mut SettingsReader) -> Builder {
-        self.steps.iter().fold(Node::builder().version(self.version), |node, step| step(node, settings))
+        self.steps
+            .iter()
+            .fold(Node::builder().version(self.version).buckets(open_bucket), |node, step| step(node, settings))
     }
 
     /// The decoder for the records of a topic.
     pub(crate) fn decoder(&self, topic: &str) -> Decoder {
         self.with_default_settings().services().decoder(topic)
     }
+}
+
+#[cfg(feature = "object-store")]
+pub(crate) use crate::bucket::open as open_bucket;
+
+#[cfg(not(feature = "object-store"))]
+pub(crate) fn open_bucket(_: &str) -> Result<std::sync::Arc<dyn corduroy_log::backup::Store>, String> {
+    Err("this program cannot use buckets: build it with the feature `object-store` of the crate `corduroy`, or name a directory".into())
 }
 
 #[cfg(test)]

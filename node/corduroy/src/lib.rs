@@ -29,6 +29,8 @@
 //! `docs/use/first-program.md` builds such a program step by step.
 
 mod app;
+#[cfg(feature = "object-store")]
+mod bucket;
 pub mod cli;
 pub mod cluster;
 mod commands;

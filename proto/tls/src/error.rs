@@ -56,6 +56,11 @@ pub enum KeyError {
     /// A private key does not belong to the certificate in this file.
     #[error("this is not the key of the first certificate in {}", .0.display())]
     OtherCertificate(PathBuf),
+    /// A cluster key was given as a backup key.
+    #[error(
+        "this is a cluster key, which a restore replaces: type \"corduroy backup-key new FILE\" to make a backup key"
+    )]
+    NoBackupKey,
     /// A rotation has begun already.
     #[error("the last rotation is not finished: type \"corduroy cluster rotate FILE --finish\" first")]
     Rotating,

@@ -10,6 +10,8 @@
 //! A cluster key holds a certificate authority (the *authority*). Each node signs its own certificate with it, in memory and for 30
 //! days, so no certificate has to be copied or renewed by hand. `Connector` (feature `connector`) connects HTTP and gRPC clients.
 //!
+//! A second file, the [`BackupKey`], encrypts backups. It outlives the cluster key, which a restore replaces.
+//!
 //! **Invariant:** a node is accepted for what its certificate says (`corduroy://CLUSTER/node/2`), never for its address
 //! or host name. Standard clients, such as browsers, compare the host name instead, and so does [`ClientTls`] at a proxy.
 //!
@@ -17,6 +19,7 @@
 //!
 //! Not here: what a token allows. Nodes decide that.
 
+mod backup_key;
 mod byte_stream;
 mod certificate;
 mod client;
@@ -33,6 +36,7 @@ mod validity;
 mod values;
 mod verifier;
 
+pub use backup_key::{BackupKey, DecryptError};
 pub use byte_stream::ByteStream;
 pub use client::{ClientTls, Protocol};
 #[cfg(feature = "connector")]

@@ -9,6 +9,7 @@ use http_body_util::BodyExt as _;
 use std::{
     fs,
     os::unix::fs::{MetadataExt as _, symlink},
+    path::Path,
     process::Command,
     time::Instant,
 };
@@ -46,7 +47,8 @@ async fn backup_under_checkouts_restores_to_balanced_books() {
     (1..=3).for_each(|id| cluster.node(id).kill());
 
     // A restore that fails leaves its directory ready for the next one.
-    let files = fs::read_dir(&backup).unwrap().map(|entry| entry.unwrap().path());
+    let full = Path::new(&backup).join(cluster.id.to_string()).join("full");
+    let files = fs::read_dir(full).unwrap().map(|entry| entry.unwrap().path());
     let largest = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
     let intact = fs::read(&largest).unwrap();
     let mut damaged = intact.clone();
@@ -60,8 +62,9 @@ async fn backup_under_checkouts_restores_to_balanced_books() {
     assert_held(&cluster, &callers, &shop.orders[0]).await;
     assert!(command(&cluster, 0, &["cluster", "resume"]).starts_with("resumed the cluster"));
     assert!(command(&cluster, 0, &["cluster", "resume"]).starts_with("the cluster is not held"));
-    let other = command(&cluster, 1, &["backup", &backup]);
-    assert!(other.contains(&format!("has a backup of cluster {}", cluster.id)), "{other}");
+    command(&cluster, 0, &["backup", &backup]);
+    let listed = command(&cluster, 0, &["backups", &backup]);
+    assert!(listed.starts_with(&format!("cluster {}", cluster.id)) && listed.contains(", restored at 20"), "{listed}");
     cluster.node(1).kill();
     let state = shop.read_settled(&cluster, &callers).await;
     shop.check(&callers, &state).await;
@@ -79,15 +82,14 @@ async fn directory_of_one_of_three_nodes_restores_the_shop() {
     let old = cluster.node(2).data.to_str().unwrap().to_owned();
     let new = cluster.dir().join("new-1");
     assert!(restore(1, &["--folder", &old, "--yes"], &new).contains("is in use by another process"));
-    assert!(command(&cluster, 1, &["backup", &old]).contains("is no backup, and has other files"));
-    directory_of_another_program_is_left_as_it_is(&cluster);
+    assert!(command(&cluster, 1, &["backup", &old]).contains("is the data directory of a node"));
     let mut checkouts = ConcurrentCheckouts::of(&callers, &shop.orders[..20], 10);
     checkouts.release(20);
     checkouts.wait_for_results(20, &cluster).await;
     cluster.settle().await;
     (1..=3).for_each(|id| cluster.node(id).kill());
     assert!(restore(1, &["--folder", &old], &new).contains("confirm with --yes"));
-    assert!(restore(1, &[&old], &new).contains("is no complete backup"));
+    assert!(restore(1, &[&old], &new).contains("has no backup"));
     let text = restore(0, &["--folder", &old, "--yes"], &cluster.dir().join("other"));
     assert!(text.contains("is node 4 of the new cluster") && text.contains(" node --join 127.0.0.1:7101 "), "{text}");
 
@@ -101,53 +103,43 @@ async fn directory_of_one_of_three_nodes_restores_the_shop() {
 }
 
 #[test]
-fn backup_touches_only_its_own_files_and_notices_changes() {
+fn backup_touches_only_its_own_files_and_needs_its_key() {
     let mut cluster = Cluster::of_program(CORDUROY, &[None], "[limits]\nsegment = \"8MiB\"\n");
     cluster.start_all();
     command(&cluster, 0, &["topics", "create", "clicks", "--partitions", "2"]);
-    let dir = cluster.dir().join("backup");
-    let backup = dir.to_str().unwrap();
-    let back_up = |more: &[&str]| {
-        command(&cluster, 0, &[&["backup", backup], more].concat()).split_whitespace().last().unwrap().to_owned()
-    };
-    assert!(command(&cluster, 1, &["backup", backup, "--digest", &"0".repeat(64)]).contains("has no backup"));
-    let first = back_up(&[]);
-    let map = fs::read(dir.join("0-0.1.log")).unwrap();
-    let mine = ["2026-12.1.log", "12-26.18446744073709551615.log", "0-0.2.log"].map(|name| dir.join(name));
-    mine.iter().for_each(|file| fs::write(file, &map).unwrap());
-    fs::write(dir.join("9-9.9.log"), "corduroy backup 9-9.9.log\n").unwrap();
-    let digest = back_up(&["--digest", &first]);
-    assert!(mine.iter().all(|file| file.exists()) && !dir.join("9-9.9.log").exists());
-    assert!(command(&cluster, 1, &["backup", backup, "--digest", &first]).contains("does not have this digest"));
+    let [dir, key, other_key] = ["backup", "backup.key", "other.key"].map(|name| cluster.dir().join(name));
+    let [backup, key, other_key] = [&dir, &key, &other_key].map(|path| path.to_str().unwrap());
+    command(&cluster, 0, &["backup-key", "new", key]);
+    command(&cluster, 0, &["backup-key", "new", other_key]);
+    assert!(command(&cluster, 1, &["backup-key", "new", key]).contains("cannot create"));
+
+    command(&cluster, 0, &["backup", backup, "--backup-key", key]);
+    let own = dir.join(cluster.id.to_string());
+    let mine = ["2026-12.log", "full/notes.txt", "increments/1"].map(|name| own.join(name));
+    mine.iter().for_each(|file| fs::write(file, "mine").unwrap());
+    let leftover = own.join("full/000000000002-0123456789abcdef.1.tmp");
+    fs::write(&leftover, "").unwrap();
+    command(&cluster, 0, &["backup-key", "rotate", key]);
+    command(&cluster, 0, &["backup", backup, "--backup-key", key]);
+    assert!(mine.iter().all(|file| file.exists()) && !leftover.exists());
 
     let new = cluster.dir().join("new");
-    let refusal = || restore(1, &[backup, "--digest", &digest], &new);
-    let manifest = fs::read_to_string(dir.join("backup.toml")).unwrap();
-    for (old, forged) in
-        [("partition = 1", "partition = 0"), ("digest = \"", "digest = \"0"), ("cursors_end = ", "cursors_end = 1")]
-    {
-        fs::write(dir.join("backup.toml"), manifest.replace(old, forged)).unwrap();
-        assert!(refusal().contains("does not have this digest"), "{forged}");
-    }
-    // For a restore, this is the same as records that were forged with equal checksums.
-    fs::write(dir.join("backup.toml"), manifest.replace("digest = \"", "digest = \"0")).unwrap();
-    assert!(restore(1, &[backup], &new).contains("the digest that backup.toml says"));
-    fs::write(dir.join("backup.toml"), manifest).unwrap();
+    assert!(command(&cluster, 1, &["backup", backup]).contains("and no key is given"));
+    assert!(restore(1, &[backup, "--backup-key", other_key], &new).contains("and the given one is"));
+    assert!(restore(2, &["s3://bucket/shop", "--backup-key", key], &new).contains("feature `object-store`"));
 
+    let refusal = || restore(1, &[backup, "--backup-key", key], &new);
     let elsewhere = cluster.dir().join("elsewhere");
-    for file in ["backup.toml", "0-0.1.log"].map(|name| dir.join(name)) {
-        fs::rename(&file, &elsewhere).unwrap();
-        symlink(&elsewhere, &file).unwrap();
-        assert!(refusal().contains("not a regular file"));
-        fs::remove_file(&file).unwrap();
-        assert!(Command::new("mkfifo").arg(&file).status().unwrap().success());
-        assert!(refusal().contains("not a regular file"));
-        fs::rename(&elsewhere, &file).unwrap();
-    }
-    fs::remove_file(dir.join("LOCK")).unwrap();
-    symlink(&elsewhere, dir.join("LOCK")).unwrap();
-    restore(0, &[backup, "--digest", &digest], &new);
-    assert!(!elsewhere.exists());
+    let file = own.join("increments/000000000004");
+    fs::rename(&file, &elsewhere).unwrap();
+    symlink(&elsewhere, &file).unwrap();
+    assert!(refusal().contains("not a regular file"));
+    fs::remove_file(&file).unwrap();
+    assert!(Command::new("mkfifo").arg(&file).status().unwrap().success());
+    assert!(refusal().contains("not a regular file"));
+    fs::rename(&elsewhere, &file).unwrap();
+
+    restore(0, &[backup, "--backup-key", key], &new);
     for entry in [&new, &cluster.nodes[0].data].into_iter().flat_map(|dir| fs::read_dir(dir).unwrap()) {
         let path = entry.unwrap().path();
         assert!(path.metadata().ok().is_none_or(|found| found.mode() & 0o077 == 0), "{path:?}");
@@ -236,16 +228,4 @@ async fn reader_of_records_lost_in_a_restore_gets_an_error() {
     cluster.wait_until("new orders have the offsets of the lost one", has_grown).await;
     assert_eq!(after(&lost.1).await, Err("422 Unprocessable Entity".into()));
     assert_eq!(after(&kept.1).await, Ok(format!("{}{suffix}", kept.1)));
-}
-
-fn directory_of_another_program_is_left_as_it_is(cluster: &Cluster) {
-    for (name, text) in
-        [("backup.toml", "target = 's3'"), ("backup.toml", "version = 1\n[a]"), ("backup.toml.new", "target = 's3'")]
-    {
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(name), text).unwrap();
-        let error = command(cluster, 1, &["backup", dir.path().to_str().unwrap()]);
-        assert!(error.contains(&format!("is no backup: its {name} belongs to another program")), "{error}");
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "{name}");
-    }
 }

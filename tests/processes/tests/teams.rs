@@ -236,7 +236,7 @@ async fn rehearse(backup: &Path) {
         (<Registry>::default().service(Unraised), ["(offsets 0..", "STATE_VERSION: u32 = 2"]),
         (<Registry>::default().service(Unreadable), ["cannot read the event at offset 0", "price"]),
     ] {
-        let results = build.rehearse(backup, &[], &mut |_| {}).await.unwrap();
+        let results = build.rehearse(&backup.into(), &[], &mut |_| {}).await.unwrap();
         let failure = results.into_iter().find_map(|result| result.failure).expect("a failure");
         assert!(expected.iter().all(|text| failure.contains(text)), "{failure}");
     }

@@ -1,5 +1,5 @@
 //! `rehearse` reads all that a service has stored.
-use corduroy_log::{NewRecord, NewTopic, testing::SimCluster};
+use corduroy_log::{NewRecord, NewTopic};
 use corduroy_runtime::{
     Registry, RehearsalResult,
     service::{Aggregate, Contract, Decide, Effect, Job, Refusal, Sources, Start, Storable},
@@ -113,19 +113,13 @@ fn back_up(command: u64, to: &Path) {
         cluster.command::<Bank<u64>>("a", &command).await.ok();
 
         cluster.logs().back_up(2).await.unwrap();
-        let disk = sim.world().env(2).disk;
-        for name in disk.list(Path::new(SimCluster::BACKUP_DIR)).unwrap() {
-            let file = disk.open_read(&Path::new(SimCluster::BACKUP_DIR).join(&name)).unwrap();
-            let mut bytes = vec![0; file.len().unwrap() as usize];
-            file.read_exact_at(0, &mut bytes).unwrap();
-            std::fs::write(to.join(name), bytes).unwrap();
-        }
+        cluster.logs().export_backup(2, to).unwrap();
     });
 }
 
 fn rehearse(build: &Registry, backup: &Path, removed: &[String]) -> Vec<RehearsalResult> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(build.rehearse(backup, removed, &mut |_| {})).unwrap()
+    runtime.block_on(build.rehearse(&backup.into(), removed, &mut |_| {})).unwrap()
 }
 
 fn first_failure(results: Vec<RehearsalResult>) -> String {

@@ -1,41 +1,64 @@
-//! Backs the cluster up under load and faults, and restores it at the end. Checkouts that were in progress must end in
-//! the new cluster, and its books must be balanced.
+//! Backs the cluster up continuously under load and faults, to a store with faults of its own, and restores it at the end. Checkouts that
+//! were in progress must end in the new cluster, and its books must be balanced.
 use super::{DEADLINES, checkout, run::Run, tally::Event};
-use corduroy_log::{NodeId, backup::RestoreSource, testing::SimCluster};
+use corduroy_log::{
+    NodeId,
+    backup::{BackupKey, Location, Repository, RestoreSource},
+    testing::{SimStore, StoreFault},
+};
 use std::{sync::Arc, time::Duration};
 
-/// The machine with the backup. No fault affects it.
+/// The machine of the restored cluster.
 const MACHINE: NodeId = 20;
-/// Pause after a backup.
-const PAUSE: Duration = Duration::from_secs(2);
+/// Time between two restore points.
+const EVERY: Duration = Duration::from_secs(1);
+/// How long they are kept. A run has several full backups, and cleans.
+const KEEP: Duration = Duration::from_secs(30);
+/// How long the store has each fault, and then none.
+const PHASE: Duration = Duration::from_secs(3);
 
-/// Brings the backup up to date again and again. The last one that it completes ends while the clients work.
-pub(super) async fn work(run: Arc<Run>) {
-    while !run.is_over() {
-        match run.shop.logs().back_up(MACHINE).await {
-            Ok(_) => run.record(Event::BackedUp),
-            Err(_) if run.is_over() => {}
-            Err(error) => run.fail(format_args!("the backup failed: {error}")),
-        }
-        run.sim().sleep(PAUSE).await;
-    }
+fn repository(store: &SimStore) -> Repository {
+    Repository { location: Location::Store(Arc::new(store.clone())), key: BackupKey::from_secret([1; 32]) }
 }
 
-/// Cuts the power of the backup's machine.
-pub(super) fn stop(run: &Run) {
-    run.sim().power_cut(MACHINE);
+/// Runs the backup, and lets its store have one fault after the other.
+pub(super) async fn work(run: Arc<Run>, store: SimStore) {
+    let backup = run.shop.logs().back_up_continuously(repository(&store), EVERY, KEEP);
+    let faults = [StoreFault::LosesResponses, StoreFault::Down, StoreFault::Slow(EVERY / 2), StoreFault::Full];
+
+    let mut as_of = None;
+    for fault in faults.into_iter().cycle().flat_map(|fault| [None, Some(fault)]) {
+        if run.is_over() {
+            break;
+        }
+        store.set_fault(fault);
+        run.sim().sleep(PHASE).await;
+
+        let newest = backup.copier().and_then(|(_, status)| status.as_of);
+        if newest > as_of {
+            as_of = newest;
+            run.record(Event::BackedUp);
+        }
+    }
+    run.record_many(Event::StoreFailed, store.faulty_requests());
+}
+
+/// What is stored now, while the clients still work.
+pub(super) fn snapshot(store: &SimStore) -> Repository {
+    let copy = SimStore::default();
+    store.objects().into_iter().for_each(|(name, content)| copy.set_object(&name, Some(content)));
+    repository(&copy)
 }
 
 /// Ends the cluster, restores the backup, and checks the new cluster.
-pub(super) async fn check(run: &Run, has_checkout: bool) -> Result<(), String> {
+pub(super) async fn check(run: &Run, repository: Repository, has_checkout: bool) -> Result<(), String> {
     if run.tally().of(Event::BackedUp) == 0 {
         return Ok(());
     }
     let logs = run.shop.logs();
     logs.running().into_iter().for_each(|node| logs.kill(node));
-    let restored = logs.restore(MACHINE, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
+    let restored = logs.restore(MACHINE, RestoreSource::Backup(repository.into()), &[]).await;
     let restored = restored.map_err(|error| format!("the restore failed: {error}"))?;
-    run.record_many(Event::LeftOut, restored.summary.left_out);
     let shop = run.shop.start_restored(restored.cluster).await;
     shop.logs().resume_cluster().await;
     run.sim().sleep(DEADLINES).await;

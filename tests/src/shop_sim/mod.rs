@@ -42,7 +42,10 @@ pub use tally::{Event, MANY, Tally};
 use crate::driver::{Failure, Listener, Outcome, Shrinker, Simulator};
 use campaigns::Campaigns;
 use checkout::Checkouts;
-use corduroy_log::world::{self, panic_message};
+use corduroy_log::{
+    testing::SimStore,
+    world::{self, panic_message},
+};
 use corduroy_runtime::testing::{
     ServiceSim,
     faults::{FaultKind, power_off},
@@ -223,9 +226,9 @@ async fn run_cluster(sim: &ServiceSim, seed: u64, loads: &[Load], plan: &Plan) -
     let began = run.sim().elapsed();
     drop(world::spawn(changes::make(run.clone(), plan.changes.clone())));
     // Independent of the retention and the capacity.
-    let has_backups = matches!(seed % 5, 0 | 2);
-    if has_backups {
-        clients.push(world::spawn(backup::work(run.clone())));
+    let store = SimStore::default();
+    if matches!(seed % 5, 0 | 2) {
+        clients.push(world::spawn(backup::work(run.clone(), store.clone())));
     }
     for PlannedFault { after, fault } in &plan.faults {
         sim.sleep(*after).await;
@@ -237,9 +240,7 @@ async fn run_cluster(sim: &ServiceSim, seed: u64, loads: &[Load], plan: &Plan) -
     faults::end_dispute_of_clocks(&run, &plan.faults).await;
     check_progress(&run, "after the last fault").await?;
     run.end();
-    if has_backups {
-        backup::stop(&run);
-    }
+    let stored = backup::snapshot(&store);
     for client in clients {
         client.await.map_err(|error| format!("a client ended early: {error}"))?;
     }
@@ -269,7 +270,7 @@ async fn run_cluster(sim: &ServiceSim, seed: u64, loads: &[Load], plan: &Plan) -
     }
     retention::count(&run);
     run.result()?;
-    backup::check(&run, checkout).await?;
+    backup::check(&run, stored, checkout).await?;
     check_not_vacuous(&run.tally(), plan)?;
     Ok(run.tally())
 }

@@ -72,16 +72,17 @@ pub enum Event {
     Trimmed,
     /// The log of such a replica begins after a checkpoint.
     Purged,
-    /// A backup was completed.
+    /// The backup had a new restore point.
     BackedUp,
-    /// A restore left an entry out, because its service had read beyond the copy of a source.
-    LeftOut,
+    /// A fault of its store affected a request.
+    StoreFailed,
 }
 
 impl Event {
     /// Events of every load.
-    const ALWAYS: [Event; 10] = [
+    const ALWAYS: [Event; 11] = [
         Event::BackedUp,
+        Event::StoreFailed,
         Event::Interrupted,
         Event::Answered,
         Event::Repeated,
@@ -95,8 +96,7 @@ impl Event {
     /// Events with tills.
     const TILLS: [Event; 5] = [Event::SentTwice, Event::Forbidden, Event::TimerFired, Event::Trimmed, Event::Purged];
     /// Events with the checkout.
-    const CHECKOUT: [Event; 7] = [
-        Event::LeftOut,
+    const CHECKOUT: [Event; 6] = [
         Event::Confirmed,
         Event::OutOfCredit,
         Event::OutOfStock,

@@ -159,6 +159,10 @@ impl Disk for SimDisk {
         Ok(())
     }
 
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        if self.exists(to)? { Err(io::ErrorKind::AlreadyExists.into()) } else { self.rename(from, to) }
+    }
+
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let storage = self.call(DiskCall::Remove)?;
         if let Entry::Directory(_) = storage.entry(path)? {

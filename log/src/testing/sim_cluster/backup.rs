@@ -1,11 +1,15 @@
 //! Backups and restores of a simulated cluster.
 use super::{Inner, SimCluster};
 use crate::{
-    backup::{self, BackupError, BackupSource, BackupSummary, RestoreRequest, RestoreSource, RestoreSummary},
+    backup::{
+        self, BackupError, BackupOptions, BackupSource, BackupStatus, BackupSummary, ContinuousBackup, Repository,
+        RestoreRequest, RestoreSource, RestoreSummary,
+    },
     config::{Config, JoinedNode},
     id::{ClusterId, NodeId},
     log::Log,
-    world::{self, TaskError},
+    testing::lock,
+    world::{self, Disk, TaskError},
 };
 use corduroy_proto::v1::{ReadReplicaRequest, ReadReplicaResponse, read_replica_response::Part};
 use futures::future::BoxFuture;
@@ -24,7 +28,9 @@ const RESTORED_DIR: &str = "/restored";
 /// Time for a request to reach its node. So the cluster changes while it is copied.
 const LATENCY: Duration = Duration::from_millis(20);
 /// Time limit for the answer of a node, which may be suspended.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How soon a node that has started runs the continuous backup.
+const START_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Sends each request to another one of the running nodes.
 struct AnyNode {
@@ -58,6 +64,31 @@ pub struct RestoredCluster {
     pub summary: RestoreSummary,
 }
 
+/// The continuous backup of a simulated cluster. Once it is dropped, nodes that start do not run it.
+#[derive(Debug)]
+pub struct SimBackup {
+    cluster: SimCluster,
+    running: Arc<Mutex<BTreeMap<NodeId, NodeBackup>>>,
+}
+
+#[derive(Debug)]
+struct NodeBackup {
+    /// The boot epoch of the process that runs it.
+    boot: u64,
+    backup: Arc<ContinuousBackup>,
+}
+
+impl SimBackup {
+    /// The node that copies, and its status. `None`: no running node does.
+    pub fn copier(&self) -> Option<(NodeId, BackupStatus)> {
+        let status = |(node, known): (&NodeId, &NodeBackup)| {
+            let log = self.cluster.log(*node).filter(|log| log.boot_epoch() == known.boot)?;
+            Some((*node, known.backup.status(&log))).filter(|(_, status)| status.is_copying)
+        };
+        lock(&self.running).iter().filter_map(status).max_by_key(|(_, status)| status.as_of)
+    }
+}
+
 impl SimCluster {
     /// The directory in which [`SimCluster::back_up`] keeps its backup.
     pub const BACKUP_DIR: &str = "/backup";
@@ -74,19 +105,43 @@ impl SimCluster {
 
     /// As [`SimCluster::back_up`], without these topics or partitions.
     pub async fn back_up_without(&self, machine: NodeId, without: Vec<String>) -> Result<BackupSummary, BackupError> {
+        self.back_up_to(machine, Self::BACKUP_DIR.into(), BackupOptions { without, ..BackupOptions::default() }).await
+    }
+
+    /// As [`SimCluster::back_up`], into any repository.
+    pub async fn back_up_to(
+        &self,
+        machine: NodeId,
+        repository: Repository,
+        options: BackupOptions,
+    ) -> Result<BackupSummary, BackupError> {
         let env = self.sim().restart(machine);
         let source = AnyNode { cluster: self.clone(), turn: AtomicUsize::new(0) };
-        let copying = async move {
-            backup::back_up(
-                &source,
-                &env,
-                Path::new(Self::BACKUP_DIR),
-                &backup::BackupOptions { without, last_digest: None },
-                &mut |_| {},
-            )
-            .await
-        };
+        let copying = async move { backup::back_up(&source, &env, &repository, &options).await };
         self.sim().spawn_on(machine, copying).await.unwrap_or_else(|error| Err(ended(error)))
+    }
+
+    /// Runs a [`ContinuousBackup`] on each node from now on, also after restarts and on nodes that join.
+    pub fn back_up_continuously(&self, repository: Repository, every: Duration, keep: Duration) -> SimBackup {
+        let handle = SimBackup { cluster: self.clone(), running: Arc::default() };
+        let running = Arc::downgrade(&handle.running);
+        let cluster = self.clone();
+
+        world::spawn(async move {
+            while let Some(running) = running.upgrade() {
+                for node in cluster.running() {
+                    let Some(boot) = cluster.log(node).map(|log| log.boot_epoch()) else { continue };
+                    if lock(&running).get(&node).is_none_or(|known| known.boot != boot) {
+                        let backup = Arc::new(ContinuousBackup::new(repository.clone(), every, keep));
+                        lock(&running).insert(node, NodeBackup { boot, backup: backup.clone() });
+                        drop(cluster.on(node, async move |log: Log| backup.run(&log).await));
+                    }
+                }
+                drop(running);
+                world::sleep(START_INTERVAL).await;
+            }
+        });
+        handle
     }
 
     /// Ends the hold of a restored cluster, through any running node.
@@ -104,17 +159,15 @@ impl SimCluster {
     /// # Errors
     /// A file cannot be read, or does not fit on the simulated disk.
     pub fn import_backup(&self, machine: NodeId, dir: &Path) -> io::Result<()> {
-        let real = crate::Env::real().disk;
-        let disk = self.sim().restart(machine).disk;
-        let target = Path::new(Self::BACKUP_DIR);
-        disk.create_dir_all(target)?;
-        for name in real.list(dir)?.into_iter().filter(|name| name != "lost+found") {
-            let file = real.open_read(&dir.join(&name))?;
-            let mut bytes = vec![0; file.len()? as usize];
-            file.read_exact_at(0, &mut bytes)?;
-            disk.create_new(&target.join(name))?.write_all_at(0, &[&bytes])?;
-        }
-        Ok(())
+        copy_directory(&*crate::Env::real().disk, dir, &*self.sim().restart(machine).disk, Path::new(Self::BACKUP_DIR))
+    }
+
+    /// Copies [`SimCluster::BACKUP_DIR`] of a machine to a real directory.
+    ///
+    /// # Errors
+    /// A file cannot be read or written.
+    pub fn export_backup(&self, machine: NodeId, dir: &Path) -> io::Result<()> {
+        copy_directory(&*self.sim().env(machine).disk, Path::new(Self::BACKUP_DIR), &*crate::Env::real().disk, dir)
     }
 
     /// Restores a new cluster from files of a machine, and kills the node there if it has one. The only node of the new
@@ -146,7 +199,6 @@ impl SimCluster {
         let cluster = ClusterId(self.inner.id.0.map(|byte| byte.wrapping_add(1)));
         let mut request = RestoreRequest {
             source,
-            digest: None,
             dir: RESTORED_DIR.into(),
             cluster,
             without: Vec::new(),
@@ -167,6 +219,23 @@ impl SimCluster {
         };
         Ok(RestoredCluster { cluster: SimCluster { inner: Arc::new(inner) }, summary })
     }
+}
+
+fn copy_directory(source: &dyn Disk, from: &Path, target: &dyn Disk, to: &Path) -> io::Result<()> {
+    target.create_dir_all(to)?;
+    for name in source.list(from)?.into_iter().filter(|name| name != "lost+found") {
+        let path = from.join(&name);
+        if source.list(&path).is_ok() {
+            copy_directory(source, &path, target, &to.join(name))?;
+            continue;
+        }
+
+        let file = source.open_read(&path)?;
+        let mut bytes = vec![0; file.len()? as usize];
+        file.read_exact_at(0, &mut bytes)?;
+        target.create_new(&to.join(name))?.write_all_at(0, &[&bytes])?;
+    }
+    Ok(())
 }
 
 fn ended(error: TaskError) -> BackupError {

@@ -1,7 +1,10 @@
 //! Files and directories of the operating system.
 use crate::world::{Disk, DiskFile, DiskLock};
 use futures::future::BoxFuture;
-use rustix::fs::OFlags;
+use rustix::{
+    fs::{CWD, OFlags, RenameFlags},
+    io::Errno,
+};
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io,
@@ -89,6 +92,14 @@ impl Disk for RealDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
+    }
+
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+            // NFS lacks this flag.
+            Err(Errno::INVAL | Errno::NOSYS) => fs::hard_link(from, to).and_then(|()| fs::remove_file(from)),
+            renamed => Ok(renamed?),
+        }
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {

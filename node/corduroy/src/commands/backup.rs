@@ -1,6 +1,7 @@
-//! `corduroy backup`: copies a running cluster into a directory.
+//! `corduroy backup`: adds a restore point of a running cluster to a directory or a bucket.
 use crate::{
     cli::block_on,
+    commands::repository::{KeyArgs, progress},
     connect::AdminArgs,
     exit::Failure,
     output::{Format, Output, count, show_size},
@@ -13,57 +14,56 @@ use corduroy_log::{
     backup::{BackupError, BackupOptions, BackupSource, BackupSummary, back_up},
 };
 use corduroy_proto::v1::{BackupRun, BackupState, ReadReplicaRequest, ReadReplicaResponse};
+use corduroy_runtime::{config::is_bucket, program::in_hints};
 use futures::future::BoxFuture;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use prost::Message as _;
 use serde_json::json;
 use std::{
-    io::{self, IsTerminal as _},
-    os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
-    time::{Duration, Instant},
+    path::{self, Path},
+    sync::Mutex,
+    time::Duration,
 };
 
-/// Time between two lines of progress if standard error is no terminal.
-const LINE_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Copy all topics of a running cluster into a directory.
+/// Add a restore point of a running cluster to a directory or a bucket.
 ///
-/// The cluster continues to work. The backup has everything that was acknowledged before the time that is printed. If the directory has a backup
-/// already, it is verified, and only what is new is copied. An interrupted run leaves the earlier backup complete.
+/// The cluster continues to work. The point has everything that was acknowledged before the time that is printed. Only what is new since the last
+/// run is copied. Earlier points stay until they expire, and an interrupted run leaves them as they are.
 ///
-/// A backup follows its cluster: deleted topics and records leave it, too. Use several directories to keep older states. The files are not
-/// encrypted.
+/// With the settings backup.to and backup.key, the nodes do this by themselves every ten seconds.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  corduroy backup /mnt/backup
-  corduroy backup /mnt/backup --limit 50MB       at most 50 MB per second
-  corduroy backups                               list the last runs
-  corduroy restore --help                        how to use it
+  corduroy backup-key new backup.key
+  corduroy backup /mnt/backup --backup-key backup.key
+  corduroy backup s3://bucket/prod --backup-key backup.key --limit 50MB
+  corduroy backups /mnt/backup --backup-key backup.key      list its restore points
+  corduroy restore --help                                   how to use one
 
-JSON: {\"cluster\",\"asOf\",\"digest\",\"topics\",\"partitions\",\"bytes\",\"newBytes\",\"skipped\"}.")]
+JSON: {\"cluster\",\"asOf\",\"point\",\"topics\",\"partitions\",\"bytes\",\"newBytes\",\"skipped\"}. point is the time for `restore --at`.")]
 pub(super) struct Args {
-    /// Directory of the backup. Created if needed.
-    dir: PathBuf,
+    /// Directory, which is created if needed, or the URL of a bucket: s3://, gs:// or az://.
+    url: String,
+    #[command(flatten)]
+    key: KeyArgs,
+    /// How long restore points are kept, such as 30d. Default: as in the last run, at first 14d.
+    #[arg(long, value_name = "TIME", value_parser = parse_keep)]
+    keep: Option<Duration>,
+    /// Copy everything again, so that the new point needs no object of earlier runs.
+    #[arg(long, conflicts_with = "without")]
+    full: bool,
     /// Maximum bytes per second, such as 50MB. Default: no limit.
     #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
     limit: Option<u64>,
     /// Topics or partitions not to copy, such as logs or orders/2, because they are lost. An earlier copy of them stays in the backup.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     without: Vec<String>,
-    /// Digest that the last run has printed. Refuses to build on a backup that was changed since then.
-    #[arg(long, value_name = "DIGEST", value_parser = parse_digest)]
-    digest: Option<String>,
     #[command(flatten)]
     admin: AdminArgs,
 }
 
-pub(super) fn parse_digest(text: &str) -> Result<String, String> {
-    let is_valid = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_valid
-        .then(|| text.to_owned())
-        .ok_or_else(|| "expected the 64 hexadecimal digits that `backup` has printed".into())
+fn parse_keep(text: &str) -> Result<Duration, String> {
+    let time = humantime::parse_duration(text).ok().filter(|time| *time >= Duration::from_secs(10));
+    time.ok_or_else(|| "expected a time of at least 10s, such as 30d".into())
 }
 
 fn parse_limit(text: &str) -> Result<u64, String> {
@@ -76,6 +76,7 @@ struct AdminSource {
     admin: Admin,
     /// Bytes per second.
     limit: Option<u64>,
+    progress: Mutex<Box<dyn FnMut(u64) + Send>>,
 }
 
 impl BackupSource for AdminSource {
@@ -83,6 +84,7 @@ impl BackupSource for AdminSource {
         Box::pin(async move {
             let began = tokio::time::Instant::now();
             let response = self.admin.read_replica(request).await.map_err(|error| BackupError::Source(error.into()))?;
+            self.progress.lock().expect("no panic while it is locked")(response.encoded_len() as u64);
             if let Some(limit) = self.limit {
                 tokio::time::sleep_until(began + Duration::from_secs_f64(response.encoded_len() as f64 / limit as f64))
                     .await;
@@ -93,53 +95,56 @@ impl BackupSource for AdminSource {
 }
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
+    let repository = args.key.open(&args.url)?;
+    if Path::new(&args.url).join("wal").is_dir() {
+        return Err(Failure::refused(format!("{} is the data directory of a node: name another directory", args.url)));
+    }
+
     block_on(args.admin.run(async |admin| {
-        let source = AdminSource { admin, limit: args.limit };
-        let env = Env::real();
-        let options = BackupOptions { without: args.without.clone(), last_digest: args.digest.clone() };
-        let run = BackupRun { id: rand::random(), destination: destination(&args.dir), ..BackupRun::default() };
+        let source = AdminSource { admin, limit: args.limit, progress: Mutex::new(Box::new(progress("copied", None))) };
+        let options = BackupOptions { without: args.without.clone(), keep: args.keep, is_full: args.full };
+        let run = BackupRun { id: rand::random(), destination: destination(&args.url), ..BackupRun::default() };
 
         // If this report fails, the backup fails too, with a better error.
         source.admin.report_backup(&run).await.ok();
-        let result = back_up(&source, &env, &args.dir, &options, &mut progress("copied")).await;
+        let result = back_up(&source, &Env::real(), &repository, &options).await;
         if let (Err(error), Ok(_)) = (source.admin.report_backup(&ended(run, &result)).await, &result) {
             eprintln!("warning: the backup is done, but no node has recorded it: {error}");
         }
+        drop(source);
 
         let summary = result?;
-        print_warnings(&args.dir, &summary);
-        print_summary(&args.dir, summary, format)
+        print_warnings(args, &summary);
+        print_summary(&args.url, summary, format)
     }))
 }
 
-fn print_warnings(dir: &Path, summary: &BackupSummary) {
-    if dir.metadata().is_ok_and(|found| found.mode() & 0o002 != 0) {
-        eprintln!(
-            "warning: every user can change {}: type `chmod o-w`, or restore it only with --digest",
-            dir.display()
-        );
+fn print_warnings(args: &Args, summary: &BackupSummary) {
+    if args.key.backup_key.is_none() {
+        let advice = in_hints("Make a key with `corduroy backup-key new`, and use it with another directory");
+        eprintln!("warning: the backup has no key, so each person with access to it can read and change it. {advice}");
     }
-    for damage in &summary.damaged {
-        eprintln!("warning: {damage}. It was copied again; check the disk of the backup");
+    for warning in &summary.warnings {
+        eprintln!("warning: {warning}");
     }
     for name in &summary.skipped {
         eprintln!("warning: {name} was not copied: the backup has only what earlier runs have copied of it");
     }
 }
 
-fn print_summary(dir: &Path, summary: BackupSummary, format: Option<Format>) -> Result<(), Failure> {
-    let BackupSummary { cluster, as_of, digest, topics, partitions, bytes, new_bytes, skipped, .. } = summary;
+fn print_summary(url: &str, summary: BackupSummary, format: Option<Format>) -> Result<(), Failure> {
+    let BackupSummary { cluster, as_of, point, topics, partitions, bytes, new_bytes, skipped, .. } = summary;
     let as_of = rfc3339(as_of);
+    let point = rfc3339(point);
 
     let mut out = Output::new();
     match format.unwrap_or(Format::Text) {
         Format::Json => out.json(&json!({
-            "cluster": cluster.to_string(), "asOf": as_of, "topics": topics, "partitions": partitions,
-            "bytes": bytes, "newBytes": new_bytes, "skipped": skipped, "digest": digest,
+            "cluster": cluster.to_string(), "asOf": as_of, "point": point, "topics": topics, "partitions": partitions,
+            "bytes": bytes, "newBytes": new_bytes, "skipped": skipped,
         }))?,
         Format::Text => out.line(&format!(
-            "{} has {}, {}, {} ({} new), as of {as_of}. Every log hash is verified\ndigest: {digest}",
-            dir.display(),
+            "{url} has {}, {}, {} ({} new), as of {as_of}. Every log hash is verified\nrestore point: {point}",
             count(topics, "topic"),
             count(partitions, "partition"),
             show_size(bytes),
@@ -149,9 +154,12 @@ fn print_summary(dir: &Path, summary: BackupSummary, format: Option<Format>) -> 
     out.flush()
 }
 
-/// This machine and the directory, as in `scp`.
-fn destination(dir: &Path) -> String {
-    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+/// The URL of a bucket, or this machine and the directory, as in `scp`.
+fn destination(url: &str) -> String {
+    if is_bucket(url) {
+        return shortened(url.into());
+    }
+    let dir = path::absolute(url).unwrap_or_else(|_| url.into());
     shortened(format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), dir.display()))
 }
 
@@ -163,27 +171,12 @@ fn ended(run: BackupRun, result: &Result<BackupSummary, BackupError>) -> BackupR
         Err(error) => (BackupState::Failed, error.to_string()),
     };
     let (bytes, new_bytes) = result.as_ref().map_or((0, 0), |summary| (summary.bytes, summary.new_bytes));
-    BackupRun { state: state.into(), detail: shortened(detail), bytes, new_bytes, ..run }
+    let key_starts = result.as_ref().map(|summary| summary.key_starts.clone()).unwrap_or_default();
+    BackupRun { state: state.into(), detail: shortened(detail), bytes, new_bytes, key_starts, ..run }
 }
 
 /// Cuts a text to the length that a report accepts.
 fn shortened(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(1000));
     text
-}
-
-/// Counts bytes, and shows them on standard error: on a terminal in a line that changes, elsewhere now and then.
-pub(super) fn progress(verb: &'static str) -> impl FnMut(u64) + Send {
-    let style = ProgressStyle::with_template("{spinner} {decimal_bytes} {msg}, {decimal_bytes_per_sec}");
-    let bar = ProgressBar::new_spinner().with_style(style.expect("the template is well-formed"));
-    let bar = bar.with_message(verb).with_finish(ProgressFinish::AndClear);
-
-    let mut printed = Instant::now();
-    move |bytes| {
-        bar.inc(bytes);
-        if printed.elapsed() >= LINE_INTERVAL && !io::stderr().is_terminal() {
-            printed = Instant::now();
-            eprintln!("{} {verb}", show_size(bar.position()));
-        }
-    }
 }

@@ -53,6 +53,11 @@ pub(super) fn run(
 
         let mut report = ClusterReport::collect_since(&admin, UNIX_EPOCH, true).await?;
         report.diagnostics.backups.iter_mut().for_each(|run| run.detail.clear());
+        report
+            .diagnostics
+            .continuous_backup
+            .iter_mut()
+            .for_each(|backup| backup.failure.iter_mut().for_each(String::clear));
         // The conditions stay, but their texts may quote errors.
         report.diagnostics.health.conditions.iter_mut().for_each(|finding| finding.text.clear());
         let bundle = json!({

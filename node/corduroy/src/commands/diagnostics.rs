@@ -2,6 +2,7 @@
 //! one part of them. That includes the findings of `status` about this part, and what could not be seen.
 use crate::{
     cli::block_on,
+    commands::{repository::KeyArgs, restore_points},
     connect::AdminArgs,
     exit::Failure,
     output::{Format, Output, show_size, table},
@@ -67,17 +68,29 @@ pub(super) struct DisksArgs {
     admin: AdminArgs,
 }
 
-/// List the last runs of `corduroy backup`.
+/// Show the state of backups, or list the restore points of one.
 ///
-/// The nodes remember 100 runs, and always the last complete one. They do not know whether its files still exist.
+/// Without a URL it asks the nodes about the continuous backup, and the last runs of `corduroy backup`. They remember 100 runs, and always the last
+/// complete one, but do not know whether its files still exist.
+///
+/// With a URL it needs no cluster. It lists the ranges of time that `restore --at` accepts, and the gaps between them. It reads only a few objects;
+/// `rehearse` verifies all that a restore needs.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   corduroy backups
+  corduroy backups s3://bucket/prod --backup-key backup.key
 
-JSON: {\"backups\":[{\"at\",\"ageSeconds\",\"tookSeconds\",\"state\",\"destination\",\"bytes\",\"newBytes\",\"detail\"}],\"silentNodes\",\"conditions\",\"unknown\"}, newest \
-first. state is complete, partial, failed, or unfinished: it runs, or was interrupted.")]
+JSON: {\"continuous\",\"backups\":[{\"at\",\"ageSeconds\",\"tookSeconds\",\"state\",\"destination\",\"bytes\",\"newBytes\",\"detail\",\"keyStarts\"}],\"silentNodes\",\"conditions\",\"unknown\"}, newest \
+first. state is complete, partial, failed, or unfinished: it runs, or was interrupted. continuous is null, or \
+{\"destination\",\"everySeconds\",\"asOf\",\"ageSeconds\",\"node\",\"failure\",\"bytes\",\"skipped\",\"keyStarts\"}.
+
+JSON with a URL: {\"clusters\":[{\"cluster\",\"restoredAt\",\"ranges\":[{\"from\",\"to\"}],\"keepSeconds\",\"bytes\",\"problems\"}]}. The exit code is 1 if there is a problem.")]
 pub(super) struct BackupsArgs {
+    /// Directory or bucket of a backup.
+    url: Option<String>,
+    #[command(flatten)]
+    key: KeyArgs,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -290,17 +303,22 @@ fn show_growth(bytes_per_day: i64) -> String {
 }
 
 pub(super) fn backups(args: &BackupsArgs, format: Option<Format>) -> Result<(), Failure> {
+    if let Some(url) = &args.url {
+        return restore_points::run(&args.key.open(url)?, format);
+    }
+
     run(Page::Backups, &args.admin, SystemTime::now(), format, &|found| {
         let headings = ["began", "state", "size", "new", "took", "destination", "detail"];
         let rows = found.backups.iter().map(backup_row);
         let runs = Vec::from_iter((!found.backups.is_empty()).then(|| table(&headings, rows)));
 
-        let verdict = match found.backups.iter().find(|run| run.state == "complete") {
-            Some(run) => format!("the last complete backup is {} old", show_seconds(run.age_seconds as f64)),
-            None => "there is no complete backup".to_owned(),
+        let verdict = match (&found.continuous_backup, found.backups.iter().find(|run| run.state == "complete")) {
+            (Some(continuous), _) => continuous.describe_age(),
+            (None, Some(run)) => format!("the last complete backup is {} old", show_seconds(run.age_seconds as f64)),
+            (None, None) => "there is no complete backup".to_owned(),
         };
         let text = report(&found, Page::Backups, &verdict, &runs);
-        Ok(Answer { json: json!({ "backups": found.backups }), text })
+        Ok(Answer { json: json!({ "continuous": found.continuous_backup, "backups": found.backups }), text })
     })
 }
 

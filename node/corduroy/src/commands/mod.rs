@@ -6,6 +6,7 @@ mod access;
 mod append;
 mod audit;
 mod backup;
+mod backup_key;
 mod cluster;
 #[cfg(feature = "shell")]
 mod completions;
@@ -24,8 +25,10 @@ pub(crate) mod new;
 mod node;
 mod read;
 mod rehearse;
+mod repository;
 mod requests;
 mod restore;
+mod restore_points;
 mod services;
 mod status;
 mod timers;
@@ -101,6 +104,7 @@ pub(crate) fn builtin() -> Vec<Subcommand> {
         Subcommand::new(CLUSTER, "status", |args, _, format| status::run(&args, format)),
         Subcommand::new(CLUSTER, "members", |args, _, format| members::run(&args, format)),
         Subcommand::new(CLUSTER, "backup", |args, _, format| backup::run(&args, format)),
+        Subcommand::new(CLUSTER, "backup-key", |args, _, format| backup_key::run(&args, format)),
         Subcommand::new(CLUSTER, "restore", |args, _, format| restore::run(&args, format)),
         Subcommand::new(CLUSTER, "rehearse", |args, app, format| rehearse::run(&args, app, format)),
         Subcommand::new(CLUSTER, "console", |args, _, format| console_link::run(&args, format)),

@@ -3,13 +3,13 @@
 use crate::{
     app::App,
     cli::block_on,
-    commands::backup::progress,
+    commands::repository::{PointArgs, progress},
     exit::Failure,
     output::{Format, Output, table},
 };
 use corduroy_log::Halt;
 use corduroy_runtime::RehearsalResult;
-use std::{collections::BTreeSet, path::PathBuf};
+use std::collections::BTreeSet;
 
 /// What no backup can show.
 const NOT_CHECKED: &str = "
@@ -24,19 +24,22 @@ effects will do; and all that has happened since the backup. A simulation with `
 ///
 /// It cannot know whether the running build can read what this one will write, or what your rules and effects will do.
 ///
-/// It needs no cluster, calls no effects, and changes nothing.
+/// It needs no cluster, calls no effects, and changes nothing. It downloads the whole restore point into the directory for temporary files
+/// (TMPDIR), and so verifies all of its objects.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  corduroy rehearse /mnt/backup && ./deploy
+  corduroy rehearse s3://bucket/prod --backup-key backup.key && ./deploy
 
 Exits with 76 if this build does not fit the backup, and with 1 if the backup cannot be read.
 
 JSON: [{\"service\",\"partition\",\"events\",\"compared\",\"failure\",\"warnings\"}]. compared counts entries. failure is null or a text. \
 partition is null for a new service.")]
 pub(super) struct Args {
-    /// Directory that `corduroy backup` has written.
-    backup: PathBuf,
+    /// Directory or bucket of the backup.
+    url: String,
+    #[command(flatten)]
+    point: PointArgs,
     /// A service that this build lacks on purpose. Repeat it for each one.
     #[arg(long, value_name = "SERVICE")]
     removed: Vec<String>,
@@ -47,7 +50,7 @@ pub(super) fn run(args: &Args, app: &App, format: Option<Format>) -> Result<(), 
         let results = app
             .with_default_settings()
             .services()
-            .rehearse(&args.backup, &args.removed, &mut progress("replayed"))
+            .rehearse(&args.point.query(&args.url)?, &args.removed, &mut progress("read", None))
             .await?;
 
         let mut out = Output::new();

@@ -73,14 +73,23 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
         let mut out = Output::new();
         match format.unwrap_or(Format::Text) {
             Format::Json => out.json(&report.status())?,
-            Format::Text if args.all => out.line(&format!("{health}\n{}", tables(&report)))?,
-            Format::Text => out.line(health.to_string().trim_end())?,
+            Format::Text if args.all => out.line(&format!("{}\n{}", verdict(&report), tables(&report)))?,
+            Format::Text => out.line(verdict(&report).trim_end())?,
         }
         out.flush()
     }))?;
 
     // The output has the reasons, so the failure needs no message.
     if passes { Ok(()) } else { Err(Failure::refused("")) }
+}
+
+/// The health, and the age of the continuous backup unless a warning has it.
+fn verdict(report: &ClusterReport) -> String {
+    let text = report.health().to_string();
+    match report.diagnostics.continuous_backup.as_ref().map(|backup| backup.describe_age()) {
+        Some(age) if !text.contains(&age) && report.diagnostics.hold.is_none() => format!("{text}backup: {age}\n"),
+        _ => text,
+    }
 }
 
 fn tables(report: &ClusterReport) -> String {

@@ -281,7 +281,9 @@ fn parse_variable(key: &str, text: &str) -> Result<Value, Kind> {
         }
         "insecure_dev" => string.deserialize().map(|Switch(on)| on.unwrap_or_default().into()).map_err(problem),
         // A path or a name may look like a number.
-        "data" | "cluster_key" | "logs.file" | "tls.certificate" | "tls.key" | "zone" => Ok(string),
+        "backup.key" | "backup.to" | "data" | "cluster_key" | "logs.file" | "tls.certificate" | "tls.key" | "zone" => {
+            Ok(string)
+        }
         _ => Ok(text.parse::<u64>().map(Value::from).or(text.parse::<bool>().map(Value::from)).unwrap_or(string)),
     }
 }

@@ -7,7 +7,7 @@
 //! - `settings`: the settings of a node, one line each. `reader`: reads one, and checks its range.
 //! - `flags`: the settings that also have a flag. `validate`: checks them. `join`: checks those for joining a cluster.
 //! - `load`: merges the sources and refuses unknown keys. `units`: sizes, times, lists of names, and switches.
-//! - `secrets`: where secrets may be configured.
+//! - `secrets`: where secrets may be configured. `backup`: the settings of the continuous backup.
 //!
 //! Sizes and times have units (`"4MiB"`, `"250ms"`). An invalid value is refused with one sentence that names the key,
 //! the value and its source.
@@ -15,6 +15,7 @@
 //! **Invariant**: a key that is not in [`keys`] is refused, never ignored. Each listed key has an effect in any program
 //! that starts a node (`every_setting_has_an_effect`).
 
+mod backup;
 mod flags;
 mod join;
 mod load;
@@ -35,6 +36,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 
 pub(crate) use self::validate::{reachable_address, split_address};
 pub use self::{
+    backup::{BackupConfig, is_bucket},
     flags::{Flags, InvalidNodeEntry, NodeEntry},
     load::{ConfigSources, LoadedConfig, keys, reference},
     reader::SettingsReader,
@@ -79,6 +81,8 @@ pub struct NodeConfig {
     pub alert_at: u32,
     /// A file for log lines, in addition to standard error.
     pub log_file: Option<LogFile>,
+    /// The continuous backup.
+    pub backup: Option<BackupConfig>,
 }
 
 impl NodeConfig {
@@ -241,6 +245,7 @@ impl NodeConfig {
             host_names: Vec::new(),
             alert_at: 1,
             log_file: None,
+            backup: None,
         }
     }
 }
@@ -299,6 +304,9 @@ pub enum ConfigError {
     /// A route, a page or a kind of problem of the program is invalid, or collides with another one.
     #[error("{0}")]
     Http(String),
+    /// The place of the continuous backup cannot be used.
+    #[error("{0}")]
+    Backup(String),
     /// Log lines cannot be written as configured.
     #[error("{0}")]
     Logs(String),

@@ -89,7 +89,7 @@ impl SettingsReader {
         shared.map(|(key, value)| SharedSetting { key: key.clone(), value: value.clone() }).collect()
     }
 
-    fn remember(&mut self, key: &str, value: impl Display) {
+    pub(super) fn remember(&mut self, key: &str, value: impl Display) {
         self.values.insert(key.to_owned(), value.to_string());
     }
 

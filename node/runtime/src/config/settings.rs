@@ -22,6 +22,10 @@ const YEAR: Duration = Duration::from_secs(31_557_600);
 /// Programs add theirs with [`SettingsReader::shared`].
 const SHARED_KEYS: &[&str] = &[
     "access.max_validity",
+    "backup.every",
+    "backup.keep",
+    "backup.key",
+    "backup.to",
     "dead_letters.alert_at",
     "dead_letters.auto_redrive",
     "gateway.timeout",
@@ -56,6 +60,7 @@ impl NodeConfig {
         let log_file = log_file(reader);
         let security = security(reader);
         let zone = zone(reader);
+        let backup = super::backup::read(reader);
         reader.shared_keys.extend(SHARED_KEYS.iter().map(ToString::to_string));
 
         let cluster_key = reader.cluster_key()?;
@@ -87,6 +92,7 @@ impl NodeConfig {
             host_names,
             alert_at,
             log_file,
+            backup,
         })
     }
 }

@@ -24,7 +24,7 @@ use crate::{
 use bytes::Bytes;
 use corduroy_log::{
     Calls, Config, Env, Log, LogError, MachineFactory, Member, MemberState, NewTopic, Readiness, Refusals,
-    backup::{BackupError, BackupReplay, Progress},
+    backup::{BackupError, BackupReplay, PointQuery, Progress},
     check_name, check_topic_name, world,
 };
 use corduroy_proto::{
@@ -37,7 +37,6 @@ use std::{
     any::Any,
     collections::{BTreeMap, BTreeSet},
     fmt,
-    path::Path,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -512,13 +511,13 @@ impl Registry {
     /// The backup is damaged, or has none of these services.
     pub async fn rehearse(
         &self,
-        dir: &Path,
+        point: &PointQuery,
         removed: &[String],
         progress: Progress<'_>,
     ) -> Result<Vec<RehearsalResult>, BackupError> {
         let scratch = tempfile::tempdir()
             .map_err(|error| BackupError::Refused(format!("cannot create a temporary directory: {error}")))?;
-        let backup = BackupReplay::open(&Env::real().disk, dir, scratch.path())?;
+        let backup = BackupReplay::open(point, &Env::real(), scratch.path(), progress).await?;
 
         let stored: BTreeSet<&str> = backup.partitions().map(|(service, _)| service).collect();
         if !self.hosts.keys().any(|name| stored.contains(name)) {

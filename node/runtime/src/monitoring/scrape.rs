@@ -62,7 +62,10 @@ fn report_conditions(health: &Health, to: &Recorder) {
     }
 }
 
-fn report_diagnostics(NodeDiagnostics { consumers, disk, backups, detours, .. }: NodeDiagnostics, to: &Recorder) {
+fn report_diagnostics(
+    NodeDiagnostics { consumers, disk, backups, continuous_backup, detours, .. }: NodeDiagnostics,
+    to: &Recorder,
+) {
     for detour in detours {
         to.gauge(&BROKEN_LINK, &[&detour.peer.to_string()]).set(1.0);
     }
@@ -80,8 +83,10 @@ fn report_diagnostics(NodeDiagnostics { consumers, disk, backups, detours, .. }:
     }
 
     let last = backups.into_iter().rfind(|run| run.state() == BackupState::Complete).unwrap_or_default();
-    to.gauge(&LAST_BACKUP_TIME, &[]).set(last.began as f64 / 1e6);
-    to.gauge(&LAST_BACKUP_BYTES, &[]).set(last.bytes as f64);
+    let point = continuous_backup.and_then(|backup| Some((backup.as_of?, backup.bytes)));
+    let (time, bytes) = point.unwrap_or_default().max((last.began, last.bytes));
+    to.gauge(&LAST_BACKUP_TIME, &[]).set(time as f64 / 1e6);
+    to.gauge(&LAST_BACKUP_BYTES, &[]).set(bytes as f64);
 }
 
 /// Keeps the first [`MAX_CONSUMERS`], and sums up the others as one consumer of the kind `others`, so that alerts still see them.

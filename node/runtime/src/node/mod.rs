@@ -5,6 +5,7 @@
 //! deadline.
 #[cfg(feature = "kafka")]
 use crate::api::kafka_port::{KafkaPort, PortSettings};
+mod backup;
 mod cluster_key;
 mod join;
 pub mod os;
@@ -33,7 +34,7 @@ use crate::{
     telemetry::{self, Gauge, catalog::BUILD_INFO, logs},
 };
 use axum::Router;
-use corduroy_log::{Env, Halt, Log, NodeId, OpenError};
+use corduroy_log::{Env, Halt, Log, NodeId, OpenError, backup::Store};
 use futures::{FutureExt as _, future::BoxFuture};
 use std::{
     fmt, mem::ManuallyDrop, ops::RangeInclusive, panic::resume_unwind, sync::Arc, thread::available_parallelism,
@@ -64,6 +65,7 @@ pub struct Builder {
     site: Site,
     grpc: OwnServices,
     tasks: Vec<MakeTask>,
+    open_bucket: Option<backup::OpenBucket>,
     #[cfg(feature = "kafka")]
     kafka: Option<PortSettings>,
 }
@@ -219,6 +221,12 @@ impl Builder {
         Builder { kafka: Some(PortSettings { listen, advertise, serve: Box::new(serve) }), ..self }
     }
 
+    /// Sets the function that opens the bucket of a URL in the setting `backup.to`, or says why it cannot. Without it, a node can back up
+    /// only to a directory.
+    pub fn buckets(self, open: fn(&str) -> Result<Arc<dyn Store>, String>) -> Self {
+        Builder { open_bucket: Some(open), ..self }
+    }
+
     /// Adds gauges to the metrics of the node. `compute` is called at each scrape.
     pub fn gauges<F>(mut self, compute: impl Fn(Services) -> F + Send + Sync + 'static) -> Self
     where
@@ -351,6 +359,7 @@ impl Builder {
 
         let config = self.config.as_mut().ok_or(StartError::NoConfig)?;
         self.services.install(&mut config.log)?;
+        backup::prepare(config, self.open_bucket)?;
         config.log_file.as_ref().map_or(Ok(()), logs::write_to)?;
 
         let ports = join::open_ports(config, &self.site).await?;
@@ -552,8 +561,25 @@ impl Node {
             }
         });
 
+        self.start_backup(&log).await;
         self.shared.life().set_log(log);
         Ok(())
+    }
+
+    async fn start_backup(&self, log: &Log) {
+        let config = self.shared.config();
+        let Some(settings) = &config.backup else { return };
+        let backup = Arc::new(backup::create(settings, log, &config.log.dir).await);
+        self.shared.monitor().observations.watch_backup(settings, backup.clone());
+
+        let shared = self.shared.clone();
+        let log = log.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = Box::pin(backup.run(&log)) => {}
+                () = shared.stopping() => {}
+            }
+        });
     }
 
     /// Waits until a server or a background task ends, which is a failure before the shutdown.

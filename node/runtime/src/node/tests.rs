@@ -11,10 +11,14 @@ use crate::{
     monitoring::alerts,
     service::{At, Decide, Head, Input, Refusal},
 };
-use corduroy_log::{NewTopic, testing::free_port};
+use corduroy_log::{
+    NewTopic,
+    backup::{BackupKey, Repository, list_points},
+    testing::free_port,
+};
 use futures::future::join_all;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -196,7 +200,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 /// Shows the effect of some settings on a real node.
 type Effect = (&'static [&'static str], fn() -> BoxFuture<'static, ()>);
 
-const EFFECTS: [Effect; 16] = [
+const EFFECTS: [Effect; 17] = [
     (&["cluster_id", "node_id", "data", "insecure_dev", "nodes", "nodes.id", "nodes.peer"], || Box::pin(identity())),
     (&["listen.http", "listen.grpc", "listen.peer", "listen.admin", "nodes.http", "nodes.grpc", "nodes.admin"], || {
         Box::pin(addresses())
@@ -214,6 +218,7 @@ const EFFECTS: [Effect; 16] = [
     (&["gateway.timeout"], || Box::pin(request_timeout())),
     (&["timing.rule_timeout"], || Box::pin(rule_timeout())),
     (&["shutdown_timeout"], || Box::pin(shutdown_timeout())),
+    (&["backup.to", "backup.key", "backup.every", "backup.keep"], || Box::pin(continuous_backup())),
     (&["logs.file", "logs.size"], || Box::pin(log_file())),
 ];
 
@@ -251,6 +256,30 @@ async fn addresses() {
     }
     let told = running.node.log().nodes().remove(0);
     assert_eq!([told.http, told.grpc, told.admin], ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
+    running.stop().await;
+}
+
+async fn continuous_backup() {
+    let settings = Settings::new();
+    let [dir, key_file] = ["backup", "backup.key"].map(|name| settings.path(name));
+    let key = BackupKey::generate();
+    key.save(&key_file, false).expect("a temporary file");
+    let settings = settings.with("backup.to", text(&dir)).with("backup.key", text(&key_file));
+    let running = settings.with("backup.every", "1s").with("backup.keep", "1h").start().await;
+
+    // With the default interval, there would be one or two points.
+    let repository = Repository { key, ..dir.into() };
+    let mut points = BTreeSet::new();
+    let deadline = running.node.log().time().estimate + Duration::from_secs(25);
+    while points.len() < 4 {
+        assert!(running.node.log().time().estimate < deadline, "{points:?}");
+        running.send("a", "note").await.expect("accepted");
+        for backup in list_points(&repository, &Env::real()).await.unwrap_or_default() {
+            points.extend(backup.ranges.last().map(|range| (*range.end(), backup.keep)));
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    assert!(points.iter().all(|(_, keep)| *keep == Duration::from_hours(1)));
     running.stop().await;
 }
 

@@ -48,9 +48,9 @@ corduroy_log::declare_metrics! {
     LOOP_FAILURES: Counter "corduroy_loop_failures_total" [loop];
     /// Errors after which a projection was opened again.
     PROJECTION_ERRORS: Counter "corduroy_projection_errors_total" [projection];
-    /// When the last complete backup that this node knows of began, since 1970. 0: there is none.
+    /// When the last complete backup or restore point that this node knows of began, since 1970. 0: there is none.
     LAST_BACKUP_TIME: Gauge "corduroy_last_backup_timestamp_seconds" [];
-    /// Size of that backup.
+    /// Size of that backup. Only the node that copies knows that of a restore point.
     LAST_BACKUP_BYTES: Gauge "corduroy_last_backup_bytes" [];
     /// Until this node refuses appends, if its topics and other files grow as in the last hour. Absent: never.
     DISK_FULL_SECONDS: Gauge "corduroy_disk_full_in_seconds" [];

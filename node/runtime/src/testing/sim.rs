@@ -12,7 +12,7 @@ use crate::{
 };
 use corduroy_log::{
     Config, Consistency, Log, LogError, NodeId,
-    backup::RestoreSource,
+    backup::{Location, PointQuery, RestoreSource},
     testing::{RestoredCluster, Sim as World, SimCluster, SimStartError},
     world::TaskError,
 };
@@ -20,7 +20,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     future::Future,
-    path::Path,
+    mem::replace,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
@@ -159,27 +159,32 @@ impl ServiceSim {
         cluster
     }
 
-    /// As [`ServiceSim::cluster`], with the data of a real backup. The clocks begin at its time, and its pending timers and effects run. All of it is in memory,
+    /// As [`ServiceSim::cluster`], with the data of a real backup: a directory, or a [`PointQuery`] for one with a key. The clocks begin at its time, and its pending timers and effects run. All of it is in memory,
     /// once for each node. Returns when the partitions have their replicas.
     ///
     /// # Panics
     /// The backup cannot be restored, a node halts, or a service stops.
     pub async fn cluster_from_backup(
         &self,
-        backup: impl AsRef<Path>,
+        backup: impl Into<PointQuery>,
         nodes: u64,
         services: impl Fn(Registry) -> Registry + Send + Sync + 'static,
     ) -> SimServices {
-        let backup = backup.as_ref();
+        let mut point = backup.into();
+        let Location::Directory(backup) =
+            replace(&mut point.repository.location, Location::Directory(SimCluster::BACKUP_DIR.into()))
+        else {
+            panic!("a simulation cannot read a bucket: copy its objects into a directory");
+        };
         let fail = |error: &dyn fmt::Display| -> ! { panic!("cannot restore {}: {error}", backup.display()) };
 
         let empty = self.stopped_cluster(1, Arc::new(services), |_| {});
-        empty.cluster.import_backup(1, backup).unwrap_or_else(|error| fail(&error));
-        let restored = empty.cluster.restore(1, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
+        empty.cluster.import_backup(1, &backup).unwrap_or_else(|error| fail(&error));
+        let restored = empty.cluster.restore(1, RestoreSource::Backup(point), &[]).await;
         let RestoredCluster { cluster: logs, summary } = restored.unwrap_or_else(|error| fail(&error));
 
         // Set the clocks forward to the time of the backup.
-        let offset = summary.as_of.unwrap_or_default().0 as i64 - self.0.env(1).clock.now().0 as i64;
+        let offset = summary.point.map_or(0, |point| point.time.0) as i64 - self.0.env(1).clock.now().0 as i64;
         (1..=nodes).for_each(|machine| self.0.set_clock_offset(machine, offset.max(0)));
 
         let cluster = empty.start_restored(logs).await;

@@ -14,13 +14,15 @@ use corduroy_log::{
     AccessGrant, CLUSTER_TOPIC, Consistency, Log, LogError, Member, MemberState, Move, NewTopic, NodeAddress,
     PartitionId, Timestamp, Topic, view::ViewStatus, wal::DiskSpace,
 };
-use corduroy_proto::v1::{self, admin_server, read_replica_response::Part};
+use corduroy_proto::v1::{self, admin_server, read_replica_request::Part as Wanted, read_replica_response::Part};
 use corduroy_tls::Token;
 use std::time::{Duration, SystemTime};
 use tonic::{Request, Response, Status};
 
 /// Maximum bytes of a text in the report of a backup.
 const MAX_BACKUP_TEXT: usize = 1000;
+/// Maximum partitions of `_people` in it.
+const MAX_KEY_STARTS: usize = 256;
 /// Maximum validity of credentials that expire, in seconds: 100 years.
 const MAX_VALIDITY: u64 = 100 * 365 * 24 * 60 * 60;
 
@@ -194,6 +196,10 @@ impl admin_server::Admin for AdminApi {
                 .invalid(format!("the destination and the detail of a backup have at most {MAX_BACKUP_TEXT} bytes")));
         }
 
+        if run.key_starts.len() > MAX_KEY_STARTS {
+            return Err(self.invalid(format!("a backup has at most {MAX_KEY_STARTS} key starts")));
+        }
+
         let now = cluster_time(SystemTime::now(), Some(clock_status(self.log()?)));
         if run.state() != v1::BackupState::Unfinished {
             caller.record_repeated(format!(
@@ -314,6 +320,10 @@ impl admin_server::Admin for AdminApi {
         let topic = log.topics().into_iter().find(|topic| topic.id == topic_id);
 
         let response = Box::pin(log.read_replica(request)).await;
+        // Let the client try another node: this one may be cut off from the majority.
+        if let (Some(Wanted::AllEnds(_)), Some(Part::Retry(why))) = (request.part, &response.part) {
+            return Err(self.status(&LogError::Unavailable(why.clone())));
+        }
         if matches!(response.part, Some(Part::Entries(_) | Part::Base(_))) {
             let name = topic.as_ref().map_or(CLUSTER_TOPIC, |topic| &topic.name);
             caller.record_repeated(format!("back up topic {name}"));

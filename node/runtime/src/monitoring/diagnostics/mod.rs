@@ -29,6 +29,7 @@ use self::{
     refusals::RecentRefusals,
 };
 use crate::{
+    config::BackupConfig,
     engine::{
         calls::Services, host::Backlog, leader::executor::aggregate_limit, projection::ConsumerOffset,
         registry::Registry,
@@ -39,13 +40,14 @@ use crate::{
 };
 use corduroy_log::{
     LimitUsage, Log, Partition, PartitionId, Reach, Refusals, RetentionDelay,
+    backup::{BackupStatus, ContinuousBackup},
     telemetry::{Latency, catalog::PEER_ROUND_TRIP_SECONDS},
 };
 use corduroy_proto::v1;
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -65,6 +67,7 @@ pub(crate) struct Observations {
     pub(crate) consumers: Consumers,
     growth: Mutex<Growth>,
     pub(crate) history: History,
+    backup: OnceLock<(BackupConfig, Arc<ContinuousBackup>)>,
     /// The uptime at the last error of each kind.
     errors: Mutex<BTreeMap<&'static str, Duration>>,
     key_problem: Mutex<Option<String>>,
@@ -94,6 +97,29 @@ impl Observations {
     /// Remembers the sizes of the topics and the free space, if that is due.
     pub(crate) fn sample_sizes(&self, log: &Log, uptime: Duration) {
         lock(&self.growth).sample(uptime, log.disk_space().free, || log.topic_sizes());
+    }
+
+    /// Reports on the continuous backup from now on.
+    pub(crate) fn watch_backup(&self, config: &BackupConfig, backup: Arc<ContinuousBackup>) {
+        self.backup.get_or_init(|| (config.clone(), backup));
+    }
+
+    fn continuous_backup(&self, log: &Log) -> Option<v1::ContinuousBackup> {
+        let (config, backup) = self.backup.get()?;
+        let BackupStatus { as_of, is_copying, last, failure, .. } = backup.status(log);
+        let (bytes, skipped, key_starts) =
+            last.map(|last| (last.bytes, last.skipped, last.key_starts)).unwrap_or_default();
+
+        Some(v1::ContinuousBackup {
+            destination: config.to.clone(),
+            every: micros(config.every),
+            as_of: as_of.map(|time| time.0),
+            is_copying,
+            failure: failure.unwrap_or_default(),
+            bytes,
+            skipped,
+            key_starts,
+        })
     }
 
     /// Remembers an error that leaves no other trace. `what`: its kind, as a clause.
@@ -200,6 +226,7 @@ impl Observations {
             disk: lock(&self.growth).forecast(uptime, &log.topic_sizes(), &log.disk_space(), limits_of),
             elections,
             backups,
+            continuous_backup: self.continuous_backup(log),
             hold: log.is_held().then(|| hold(log, &services.registry)),
             near_limits: near_limits(log, &services.registry),
             detours: log.detours().into_iter().map(|(peer, through)| v1::Detour { peer, through }).collect(),

@@ -233,9 +233,9 @@ conditions! {
     TlsCertificate "tls-certificate" Warning Nodes;
     /// A client uses credentials that have expired, or soon will.
     CredentialsExpire "credentials-expire" Warning Nodes;
-    /// There is no complete backup from the last 26 hours.
+    /// The continuous backup is behind. Without one: there is no complete backup from the last 26 hours.
     NoRecentBackup "no-recent-backup" Warning Backups;
-    /// The last backup has failed, or is partial.
+    /// The continuous backup or the last run of `backup` has failed, or is partial.
     BackupFailed "backup-failed" Warning Backups;
     /// A fault has cost a leader in the last hour.
     LeaderFailed "leader-failed" Warning Elections;

@@ -47,6 +47,8 @@ pub struct Diagnostics {
     pub disks: Vec<DiskUsage>,
     /// Newest first.
     pub backups: Vec<Backup>,
+    /// Null unless a node has the setting `backup.to`.
+    pub continuous_backup: Option<ContinuousBackup>,
     /// Newest first.
     pub elections: Vec<Election>,
     /// Null unless the cluster was restored, and is not resumed yet.
@@ -424,6 +426,43 @@ pub struct Backup {
     pub new_bytes: u64,
     /// The error, or what was left out.
     pub detail: String,
+    /// For each partition of `_people`: the backup has none of its records below this offset. Empty if that is unknown.
+    pub key_starts: Vec<u64>,
+}
+
+/// The continuous backup.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ContinuousBackup {
+    /// The URL or the directory.
+    pub destination: String,
+    /// Time between two restore points.
+    pub every_seconds: f64,
+    /// It has everything that was acknowledged before this time. Null: no node knows of a restore point.
+    pub as_of: Option<String>,
+    /// Time since then.
+    pub age_seconds: Option<f64>,
+    /// The node that copies. Null: none that answers does, so the following fields are unknown.
+    pub node: Option<u64>,
+    /// What does not work. Null: all does.
+    pub failure: Option<String>,
+    /// Size of the last restore point.
+    pub bytes: u64,
+    /// The partitions that it cannot copy.
+    pub skipped: Vec<String>,
+    /// As [`Backup::key_starts`].
+    pub key_starts: Vec<u64>,
+}
+
+impl ContinuousBackup {
+    /// How old the last restore point is, as a clause.
+    pub fn describe_age(&self) -> String {
+        let destination = &self.destination;
+        match self.age_seconds {
+            Some(age) => format!("the last restore point in {destination} is {} old", super::show_seconds(age)),
+            None => format!("no restore point in {destination} is known"),
+        }
+    }
 }
 
 /// A change of leader.
@@ -495,6 +534,7 @@ impl Diagnostics {
                 .map(|answer| (answer.node, answer.waiting_builds.clone()))
                 .collect(),
             backups: merge_backups(&answers, now),
+            continuous_backup: merge_continuous_backup(&answers, now),
             elections: merge_elections(&answers),
             paused_services: answers.iter().flat_map(|answer| answer.paused_services.clone()).collect(),
             partition_mismatches: merge_partition_mismatches(&answers),
@@ -678,7 +718,27 @@ fn to_backup(run: &v1::BackupRun, now: u64) -> Backup {
         bytes: run.bytes,
         new_bytes: run.new_bytes,
         detail: run.detail.clone(),
+        key_starts: run.key_starts.clone(),
     }
+}
+
+/// The report of the node that copies, with the newest restore point that any node has heard of.
+fn merge_continuous_backup(answers: &[v1::NodeDiagnostics], now: u64) -> Option<ContinuousBackup> {
+    let reports = || answers.iter().filter_map(|answer| Some((answer.node, answer.continuous_backup.as_ref()?)));
+    let (node, report) = reports().max_by_key(|(_, report)| (report.is_copying, report.as_of))?;
+    let as_of = reports().filter_map(|(_, report)| report.as_of).max();
+
+    Some(ContinuousBackup {
+        destination: report.destination.clone(),
+        every_seconds: seconds(report.every),
+        as_of: as_of.map(show_time),
+        age_seconds: as_of.map(|time| seconds(now.saturating_sub(time))),
+        node: report.is_copying.then_some(node),
+        failure: Some(report.failure.clone()).filter(|failure| !failure.is_empty()),
+        bytes: report.bytes,
+        skipped: report.skipped.clone(),
+        key_starts: report.key_starts.clone(),
+    })
 }
 
 impl From<&v1::NodeDiagnostics> for NodeState {

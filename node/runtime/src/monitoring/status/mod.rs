@@ -22,9 +22,10 @@ pub(crate) use self::diagnostics::backup_state;
 pub use self::{
     condition::{Condition, Page, Severity},
     diagnostics::{
-        Backup, BrokenLink, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, HeldWork, Hold, LargeAggregate,
-        MissingSource, NearLimit, NodeState, OtherFiles, PartitionMismatch, PausedConsumer, ResourceUsage,
-        ServiceBacklog, StageLatency, StalledReplicas, StoppedService, TimeAhead, TimingMismatch, TopicUsage,
+        Backup, BrokenLink, Consumer, ConsumerLag, ContinuousBackup, Diagnostics, DiskUsage, Election, HeldWork, Hold,
+        LargeAggregate, MissingSource, NearLimit, NodeState, OtherFiles, PartitionMismatch, PausedConsumer,
+        ResourceUsage, ServiceBacklog, StageLatency, StalledReplicas, StoppedService, TimeAhead, TimingMismatch,
+        TopicUsage,
     },
     gaps::ClientPort,
     health::{Finding, Gap, Health, Subject, Verdict, show_findings, show_gaps},

@@ -1,8 +1,9 @@
 //! Finds the conditions that need attention in a cluster that works. Pure.
 use super::{
-    BrokenLink, ClusterReport, Condition, Consumer, Diagnostics, DiskUsage, Election, Finding, HeldWork, Hold,
-    LargeAggregate, MissingSource, NearLimit, NodeState, PartitionMismatch, PausedConsumer, ResourceUsage,
-    ServiceBacklog, StageLatency, StalledReplicas, TimeAhead, TimingMismatch, TopicUsage, health::counted,
+    BrokenLink, ClusterReport, Condition, Consumer, ContinuousBackup, Diagnostics, DiskUsage, Election, Finding,
+    HeldWork, Hold, LargeAggregate, MissingSource, NearLimit, NodeState, PartitionMismatch, PausedConsumer,
+    ResourceUsage, ServiceBacklog, StageLatency, StalledReplicas, TimeAhead, TimingMismatch, TopicUsage,
+    health::counted,
 };
 use corduroy_client::{NodeView, PartitionView};
 use corduroy_log::telemetry::ElectionReason;
@@ -15,6 +16,8 @@ const DAY: u64 = 86_400;
 const MIN_DISK_TIME: u64 = 7 * DAY;
 /// A daily backup may take two hours.
 const MAX_BACKUP_AGE: u64 = DAY + 7200;
+/// Seconds by which a restore point of the continuous backup may be late.
+const MAX_BACKUP_DELAY: f64 = 30.0;
 /// The part of a limit of the operating system from which a node needs attention.
 const NEAR_PROCESS_LIMIT: f64 = 0.8;
 /// Seconds after the start of a node in which the topics of services may still be created.
@@ -92,7 +95,12 @@ impl ClusterReport {
         found.extend(seen.disks.iter().filter_map(report_if_little_room));
         found.extend(seen.disks.iter().filter_map(report_if_filling));
         found.extend(seen.near_limits.iter().map(report_near_limit));
-        found.extend(seen.old_backup());
+        match &seen.continuous_backup {
+            // A held cluster is not copied.
+            Some(_) if seen.hold.is_some() => {}
+            Some(backup) => found.extend(report_continuous_backup(backup)),
+            None => found.extend(seen.old_backup()),
+        }
         found.extend(seen.failed_backup());
         found.extend(seen.failed_leaders());
         found
@@ -250,11 +258,17 @@ impl Diagnostics {
             }
             Some(_) => return None,
         };
-        Some(Finding::new(Condition::NoRecentBackup, text, "run `corduroy backup DIR` every day"))
+        Some(Finding::new(
+            Condition::NoRecentBackup,
+            text,
+            "set backup.to for a continuous backup, or run `corduroy backup DIR` every day",
+        ))
     }
 
     fn failed_backup(&self) -> Option<Finding> {
-        let run = self.backups.iter().find(|run| run.state != "unfinished")?;
+        let run = self.backups.iter().find(|run| run.state != "unfinished");
+        // With a continuous backup, no further run may ever follow.
+        let run = run.filter(|run| self.continuous_backup.is_none() || run.age_seconds <= MAX_BACKUP_AGE)?;
         let text = match &*run.state {
             "failed" => format!("the last backup has failed: {}", run.detail),
             "partial" => format!("the last backup is partial: {}", run.detail),
@@ -486,6 +500,27 @@ fn report_backlog(backlog: &ServiceBacklog, is_waiting: bool) -> Vec<Finding> {
         let text =
             format!("a timer or effect of service {service} has been due for {}", show_seconds(*overdue_seconds));
         found.push(Finding::new(Condition::TimersLate, text, "the service is overloaded, or an effect hangs"));
+    }
+    found
+}
+
+fn report_continuous_backup(backup: &ContinuousBackup) -> Vec<Finding> {
+    let mut found = Vec::new();
+    if backup.age_seconds.is_none_or(|age| age > 2.0 * backup.every_seconds + MAX_BACKUP_DELAY) {
+        let advice =
+            "check that the store is reachable and fast enough. The first backup takes as long as copying all data";
+        found.push(Finding::new(Condition::NoRecentBackup, backup.describe_age(), advice));
+    }
+
+    if let Some(failure) = &backup.failure {
+        let text = format!("the continuous backup has a problem: {failure}");
+        found.push(Finding::new(Condition::BackupFailed, text, "remove the cause, and it goes on by itself"));
+    } else if let [first, others @ ..] = &backup.skipped[..] {
+        let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        let text = format!(
+            "the continuous backup cannot copy {first}{others}, so it makes no full backup and deletes nothing"
+        );
+        found.push(Finding::new(Condition::BackupFailed, text, "start the nodes that are down, or remove them"));
     }
     found
 }
