@@ -140,7 +140,7 @@ fn checkout_benchmark_conserves_money_and_stock() {
     }
 }
 
-/// Eight of them run only at night.
+/// Nine of them run only at night.
 #[test]
 fn every_other_benchmark_prints_its_measurements() {
     let latency = bench(&["latency", "--seconds", "1", "--rate", "100"]);
@@ -178,6 +178,9 @@ fn every_other_benchmark_prints_its_measurements() {
     assert_eq!(idle["partitions"], 2, "{idle}");
     let shares = bench(&["shares", "--nodes", "1", "--load", "large-appends", "--seconds", "0.1"]);
     assert_eq!(shares["rows"][0]["load"], "large-appends", "{shares}");
+    let backup = bench(&["backup", "--rounds", "1", "--seconds", "2", "--every", "1", "--callers", "4"]);
+    assert!(backup["ratio"].as_f64() > Some(0.0) && backup["with"][0]["restoreSeconds"].is_number(), "{backup}");
+    assert_eq!(backup["without"][0]["points"], 0, "{backup}");
     // A test creates no cgroups.
     let scale =
         bench(&["scale", "--nodes", "4,3", "--uncapped", "--seconds", "1", "--in-flight", "2", "--callers", "6"]);

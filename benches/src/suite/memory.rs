@@ -5,6 +5,11 @@ pub(super) fn resident(pid: u32) -> Option<u64> {
     parse_status(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "VmRSS:")
 }
 
+/// As [`resident`], without the pages of files, which the system can drop.
+pub(super) fn anonymous(pid: u32) -> Option<u64> {
+    parse_status(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "RssAnon:")
+}
+
 /// Returns the resident memory of all these processes together, in bytes.
 pub(super) fn resident_of_all(pids: &[u32]) -> Option<u64> {
     pids.iter().map(|pid| resident(*pid)).sum()

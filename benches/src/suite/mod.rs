@@ -21,6 +21,7 @@ mod fill;
 mod writer;
 
 mod append;
+mod backup;
 mod checkout;
 mod commands;
 mod cursors;
@@ -80,6 +81,7 @@ Examples:
   corduroy-bench commands                             the smallest service, over HTTP and in process
   corduroy-bench checkout                             checkouts in the demo shop, over HTTP
   corduroy-bench shares --load commits                what the load of one name costs another one
+  corduroy-bench backup                               what a continuous backup costs
   corduroy-bench scale                                3, 6 and 9 nodes, each with the same share of a core
 
 The temporary directory is created in the current one. Use --data to measure another disk. Results from a tmpfs are \
@@ -109,6 +111,7 @@ enum Bench {
     Commands(commands::Args),
     Checkout(checkout::Args),
     Shares(shares::Args),
+    Backup(backup::Args),
     Figures(figures::command::Args),
     Plot(plot::command::Args),
 }
@@ -134,8 +137,8 @@ struct ReportJson<'a, R> {
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    // The nodes are processes of this same binary, so that exactly this build is measured.
-    if std::env::args_os().nth(1).is_some_and(|command| command == "node") {
+    // The nodes are processes of this same binary, so that exactly this build is measured. It also restores their backups.
+    if std::env::args_os().nth(1).is_some_and(|command| command == "node" || command == "restore") {
         return commands::with_counter(corduroy_shop::app()).main();
     }
     match run(corduroy::cli::parse(corduroy::cli::with_common_rules(Args::command()))) {
@@ -183,6 +186,9 @@ fn run(args: Args) -> Result<(), Failure> {
             // Without a cluster key, clients have no names.
             let data_args = DataArgs { secure: true, ..args.data_args.clone() };
             measure("shares", &data_args, format, async |runner| shares::measure(&args, runner).await)
+        }
+        Bench::Backup(args) => {
+            measure("backup", &args.data_args.clone(), format, async |runner| backup::measure(&args, runner).await)
         }
         Bench::Growth(args) => {
             measure("growth", &args.data_args.clone(), format, async |runner| growth::measure(&args, runner).await)
