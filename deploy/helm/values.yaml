@@ -18,6 +18,7 @@ join: false
 
 # The secret with the cluster key, under the name `cluster.key`. It has to exist:
 #   corduroy cluster new cluster.key && kubectl create secret generic corduroy-key --from-file=cluster.key
+# Its other files, such as `backup.key`, are in /etc/corduroy, too.
 keySecret: corduroy-key
 
 # Of each node. The class cannot be changed later. Empty: the default of the cluster.
@@ -48,7 +49,7 @@ hostNames: []
 # Other settings (docs/operate/configuration.md), as variables. Example: { CORDUROY_LIMITS_RECORD: 2MiB }
 settings: {}
 
-# More variables for the program's own code. Example: [{ secretRef: { name: my-database } }]
+# More variables, for the program's own code or the credentials of a bucket. Example: [{ secretRef: { name: my-database } }]
 envFrom: []
 
 # For the Prometheus Operator. There is a ServiceMonitor only if `secret` is set.
