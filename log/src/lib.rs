@@ -139,4 +139,5 @@ pub use self::{
     },
     peer::Reach,
     rounds::{MeterScope, Round, RoundMeter, begin_round},
+    topic::check_not_people,
 };

@@ -20,6 +20,7 @@ use crate::{
         fold::{Fold, FoldOptions},
     },
     raft::ApplyResult,
+    topic::check_not_people,
     wal::EntryKind,
     world::Disk,
 };
@@ -86,8 +87,10 @@ pub enum DumpError {
 /// # Errors
 /// [`OpenError::Locked`] while the node runs, and any other error of a recovery. [`LogError::UnknownTopic`],
 /// [`LogError::PartitionOutOfRange`] and [`LogError::NotHosted`] according to the cluster map in the directory.
-/// [`LogError::Unavailable`] if the base of the partition's log, or of the map's, cannot be read.
+/// [`LogError::Unavailable`] if the base of the partition's log, or of the map's, cannot be read. [`LogError::Invalid`] for
+/// [`PEOPLE_TOPIC`](crate::PEOPLE_TOPIC).
 pub fn dump(disk: &Arc<dyn Disk>, dir: &Path, topic: &str, partition: u32, upto: DumpEnd) -> Result<Dump, DumpError> {
+    check_not_people(topic, "read")?;
     let node = StoppedNode::open(disk, dir)?;
     let (partition, options) = locate(&node, topic, partition)?;
     let name = format!("{topic}/{}", partition.partition());

@@ -50,6 +50,24 @@ impl Topic {
     }
 }
 
+/// The topic with the keys that encrypt personal data, and the name of its service. Only backups and other replicas get its records. It
+/// cannot be deleted or paused, and its retention cannot be changed.
+pub const PEOPLE_TOPIC: &str = "_people";
+
+/// Refuses [`PEOPLE_TOPIC`]. `action` completes the sentence "it cannot be ...".
+///
+/// # Errors
+/// [`LogError::Invalid`].
+#[doc(hidden)]
+pub fn check_not_people(topic: &str, action: &str) -> Result<(), LogError> {
+    match topic {
+        PEOPLE_TOPIC => {
+            Err(LogError::Invalid(format!("{topic} has the keys of personal data, and cannot be {action}")))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Maximum length of a topic name in bytes, as in Kafka.
 pub const TOPIC_NAME_BYTES: usize = 249;
 /// Maximum length of other names in bytes, and of the part of an invalid name that an error quotes.

@@ -14,7 +14,7 @@ use super::{CLUSTER_TOPIC, Map};
 use crate::{
     error::LogError,
     id::NodeId,
-    topic::{check_name, check_topic_name},
+    topic::{PEOPLE_TOPIC, check_name, check_topic_name},
 };
 use corduroy_proto::{NewTopic, v1::NodeRegistered};
 use std::{
@@ -39,8 +39,8 @@ pub(crate) fn check_topic(new: &NewTopic, partition_limit: u32) -> Result<(), Lo
     }
 
     match &new.service {
-        Some(service) => check_name(service),
-        None => Ok(()),
+        Some(service) if service != PEOPLE_TOPIC || new.name != PEOPLE_TOPIC => check_name(service),
+        _ => Ok(()),
     }
 }
 

@@ -18,6 +18,7 @@ use crate::{
     error::LogError,
     id::{NodeId, Offset, PartitionId},
     partition::{Partition, PartitionInfo, ProjectionCursor, PurgeRules, RetentionDelay},
+    topic::PEOPLE_TOPIC,
     wal::Space,
     world,
 };
@@ -302,7 +303,9 @@ impl Controller {
     ) -> Result<Option<(Offset, String)>, String> {
         let mut asks = Vec::new();
         for (name, plan) in &self.map.get().topics {
-            let may_listen = plan.service.as_ref() == Some(name) && request.topic != CLUSTER_TOPIC;
+            // The service with the keys of people reads no topic, and no service can read its topic.
+            let is_service = plan.service.as_ref() == Some(name) && name != PEOPLE_TOPIC;
+            let may_listen = is_service && ![CLUSTER_TOPIC, PEOPLE_TOPIC].contains(&&*request.topic);
             for (partition, number) in plan.partitions.iter().zip(0..).filter(|_| may_listen) {
                 let id = PartitionId::new(plan.id, number);
                 asks.push(self.ask_listener(format!("{name}/{number}"), id, partition.replicas.clone(), &request));

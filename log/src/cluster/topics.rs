@@ -8,7 +8,7 @@ use crate::{
     error::LogError,
     id::{NodeId, PartitionId},
     partition::AppendOptions,
-    topic::{Topic, check_retention},
+    topic::{Topic, check_not_people, check_retention},
     world::{self, Instant},
 };
 use bytes::Bytes;
@@ -183,6 +183,11 @@ impl Controller {
     /// A request that was delayed does not undo a later one: its sender may have given up, and gone on at another node.
     async fn alter(&self, name: &str, change: pb::TopicAltered) -> Result<Topic, LogError> {
         let pb::TopicAltered { replication, retention, is_paused, kafka, .. } = change;
+        // The keys need as many replicas as the data that they encrypt, so that number can be changed.
+        if replication == 0 {
+            check_not_people(name, if is_paused.is_some() { "paused" } else { "altered" })?;
+        }
+
         let began = Instant::now();
         let topic_id = self.topic_id(name)?;
         loop {
@@ -209,6 +214,7 @@ impl Controller {
 
     /// Deletes a topic. Returns when this node has applied it.
     pub(crate) async fn delete_topic(&self, name: &str) -> Result<(), LogError> {
+        check_not_people(name, "deleted")?;
         let topic_id = self.topic_id(name)?;
 
         // Fail fast if this node is cut off. Otherwise the deletion could take effect much later, when its sender has given up and

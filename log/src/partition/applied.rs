@@ -620,12 +620,22 @@ impl AppliedState {
 
     /// Copies the current state; `None` if nothing has been applied, or the machine is lacking. No entry is applied meanwhile, so little
     /// is copied: 1 MiB of the offset index at most, and what the machine copies in [`Machine::freeze`].
+    ///
+    /// The table of the image has no row that a trimmed record has replaced or removed.
     pub(crate) fn image(&self) -> Option<Image> {
-        let mut state = self.state();
+        let State { fold, machine, .. } = &mut *self.state();
         if self.lacks_machine() {
             return None;
         }
-        Some(Image { fold: state.fold.image()?, machine: state.machine.as_mut().map(|machine| machine.freeze()) })
+
+        machine.iter_mut().for_each(|machine| machine.erase_replaced_rows(fold.start));
+        Some(Image { fold: fold.image()?, machine: machine.as_mut().map(|machine| machine.freeze()) })
+    }
+
+    /// Makes the next image leave out all rows that an applied record has replaced or removed.
+    pub(crate) fn erase_replaced_rows(&self) {
+        let State { fold, machine, .. } = &mut *self.state();
+        machine.iter_mut().for_each(|machine| machine.erase_replaced_rows(fold.end));
     }
 
     /// The current state in the form of a checkpoint without a table.

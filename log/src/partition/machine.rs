@@ -62,6 +62,10 @@ pub trait Machine: Send {
     /// Copies the current state, to be written later on another thread. No entry is applied during this call, so keep it short.
     fn freeze(&mut self) -> MachineImage;
 
+    /// Makes the next [`Machine::freeze`] write a new table, if a record below this offset may have replaced or removed a row of the
+    /// present one. The log calls it with the offset up to which records are deleted.
+    fn erase_replaced_rows(&mut self, _below: Offset) {}
+
     /// The rows of [`TableImage::New`] with this number are on disk, in this table, so the machine can drop them from memory. It returns
     /// the dropped data, which is freed after the lock is released, so that applying does not wait for it. Not called if the table could
     /// not be written: then its rows are in no checkpoint.

@@ -14,6 +14,7 @@ use crate::{
     id::{LogId, NodeId, Offset, Term},
     raft,
     rounds::begin_round,
+    topic::check_not_people,
     world::{self, Instant},
 };
 use bytes::Bytes;
@@ -278,6 +279,7 @@ impl Core {
         from: Option<LogPosition>,
         end: Offset,
     ) -> Result<Page, LogError> {
+        check_not_people(&self.topic, "read")?;
         self.check_start(page.offset)?;
         if page.offset >= end {
             return Ok(page);
@@ -365,6 +367,8 @@ impl Core {
         mut index: u64,
         bytes: u64,
     ) -> Result<Vec<(u64, Batch)>, LogError> {
+        check_not_people(&self.topic, "read")?;
+
         let mut batches = Vec::new();
         while batches.is_empty() && index < self.applied.next_index() {
             // The offset is not used, so any will do.
@@ -427,6 +431,7 @@ impl Core {
         max_bytes: u64,
     ) -> Result<(Vec<PlacedBatch>, LogPosition), LogError> {
         assert!(offset < end, "a read of batches begins at offset {offset}, but ends at {end}");
+        check_not_people(&self.topic, "read")?;
         self.check_start(offset)?;
         let mut at = match from {
             Some(mark) => mark,

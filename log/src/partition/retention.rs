@@ -16,6 +16,8 @@
 //! **Invariant**: only accepted records count towards a retention. So bookkeeping never causes records to be deleted earlier.
 //! **Invariant** (R55): a majority of the clocks confirms both when a record was appended, and that its retention is over.
 //! **Invariant**: the base, its archive and the log after it have all records from the start on. So they are all that a new replica needs.
+//! **Invariant**: with a retention by time, state that a record has replaced or removed leaves the disk with that record. The checkpoint
+//! after a trim has a table without such rows, and so has the base that a purge ends at.
 //! **Invariant** (R37): a checkpoint is read back, with its table, just before it becomes the base.
 use super::{
     Partition,
@@ -27,7 +29,7 @@ use crate::{
     batch::CursorChange,
     error::{LogError, ServeError},
     id::{Offset, PartitionId},
-    topic::may_delete,
+    topic::{PEOPLE_TOPIC, may_delete},
     wal::is_out_of_space,
     world::Instant,
 };
@@ -147,6 +149,8 @@ pub(super) struct RetentionState {
     caught_up: Option<Instant>,
     /// The checkpoint up to which the log will be compacted, and when it was chosen.
     compaction: Option<(CheckpointSummary, Instant)>,
+    /// Index of the base whose older files were removed last.
+    swept: Option<u64>,
 }
 
 impl Partition {
@@ -365,6 +369,9 @@ impl Partition {
 
         core.applied.forget_rejected_below(log.purged_durably().map_or(0, |purged| purged.index + 1));
         checkpoints.remove_excess_keys(core.id, &core.applied).await?;
+        if rules.within.is_some() {
+            self.remove_outdated_files().await?;
+        }
 
         let may_wait = !(rules.is_low || rules.is_over_budget && self.excess_bytes() > 0);
         // openraft postpones a purge while a follower is being sent these entries. Choose no later base until that purge is done, or it
@@ -410,6 +417,38 @@ impl Partition {
         // A continuous backup is always one interval behind.
         let for_backup = (goal_end < unneeded_end && continuous.is_none()).then_some(RetentionDelay::Backup);
         Ok(for_answers.or(for_backup))
+    }
+
+    /// Removes the files that are older than the base, once for each base.
+    async fn remove_outdated_files(&self) -> io::Result<()> {
+        let checkpoints = self.core.host.checkpoints.checkpoints();
+        let base = checkpoints.base(self.id()).map(|base| base.last.index);
+        if self.retention_state().swept != base {
+            checkpoints.remove_outdated(self.id()).await?;
+            self.retention_state().swept = base;
+        }
+        Ok(())
+    }
+
+    /// Whether a purge must remove the rows that the purged records have replaced. That takes space for a new table, so a low disk
+    /// does it only for the keys of people.
+    fn erases_rows(&self, rules: PurgeRules) -> bool {
+        self.has_keys() || rules.within.is_some() && !rules.is_low
+    }
+
+    fn has_keys(&self) -> bool {
+        self.core.topic == PEOPLE_TOPIC
+    }
+
+    /// An offset below which the WAL has no record of this replica, not even among the bytes that wait for the cleaner.
+    pub(crate) fn erased_in_wal(&self) -> Offset {
+        // In this order, because a purge vacates files before its base counts.
+        let base = self.base();
+        let start = base.start.position.offset;
+        match self.core.log.wal().first_unerased().filter(|first| *first <= base.last.index) {
+            Some(first) => self.core.applied.last_trim_point(|at| at.index < first).map_or(0, |at| at.end.min(start)),
+            None => start,
+        }
     }
 
     /// Prepares a base at one of these entries. `goal` is the last entry that nobody needs. `None`: no purge is due.
@@ -461,7 +500,15 @@ impl Partition {
             let is_needed = at.end > applied.start() || loses_history(at) || applied.needs_entries_up_to(at.last.index);
             entries.contains(&at.last.index) && !is_needed
         };
-        let existing = checkpoints.summaries(self.id()).await?.into_iter().rfind(is_usable);
+        // A checkpoint with replaced rows will do on the way to the goal, because the replay up to there removes them. No base may
+        // have the key of a forgotten person.
+        let erases_rows = self.erases_rows(rules);
+        let keeps_replaced_rows = |at: &CheckpointSummary| {
+            let is_last = self.has_keys() || goal.is_none_or(|goal| goal.end <= at.end);
+            erases_rows && is_last && at.may_have_replaced_rows(at.position()) && applied.detached().is_some()
+        };
+        let summaries = checkpoints.summaries(self.id()).await?;
+        let existing = summaries.into_iter().rfind(|at| is_usable(at) && !keeps_replaced_rows(at));
 
         // Only a replay leaves out the keys that a trim has forgotten.
         let sheds_keys = goal.is_some_and(|goal| goal.end <= applied.trimmed())
@@ -478,7 +525,9 @@ impl Partition {
                 || goal.log_bytes >= base.log_bytes + base.bytes.max(kept / KEPT_PER_REPLAYED)
         };
         match goal.filter(is_worth_it).and_then(|goal| Some((goal, applied.detached()?))) {
-            Some((goal, scratch)) => checkpoints.replay_base(log, applied, scratch, goal.index, None).await.map(Some),
+            Some((goal, scratch)) => {
+                checkpoints.replay_base(log, applied, scratch, goal.index, None, erases_rows).await.map(Some)
+            }
             None => Ok(None),
         }
     }
@@ -508,7 +557,11 @@ impl Partition {
 
         let start = start_after(goal, base.start);
         let checkpoints = self.core.host.checkpoints.checkpoints();
-        checkpoints.replay_base(self.core.log.wal(), applied, scratch, entries.start, Some(start)).await.map(Some)
+        let log = self.core.log.wal();
+        checkpoints
+            .replay_base(log, applied, scratch, entries.start, Some(start), self.erases_rows(rules))
+            .await
+            .map(Some)
     }
 
     /// Prepares a base with an archive, if most of the log up to a checkpoint is bookkeeping.
@@ -527,7 +580,12 @@ impl Partition {
 
         let base = self.newest_base();
         let min_removed = MIN_REMOVED.min(self.core.host.wal.segment_bytes() / 4);
+        let mut start = goal.map_or(base.start, |goal| start_after(goal, base.start));
         let is_worth_it = |at: &CheckpointSummary| {
+            if self.erases_rows(rules) && at.may_have_replaced_rows(start.position) {
+                return false;
+            }
+
             let Compaction { removed, copied, .. } = Compaction::between(&base, at, rules, min_removed);
             let has_kept_entries = goal.is_none_or(|goal| goal.index < at.last.index);
             let is_possible = has_kept_entries && entries.contains(&at.last.index) && self.has_room_for(copied);
@@ -537,7 +595,6 @@ impl Partition {
         let Some(next) = self.choose_compaction(candidates.collect()) else { return Ok(None) };
 
         let index = next.last.index;
-        let mut start = goal.map_or(base.start, |goal| start_after(goal, base.start));
         if !Compaction::between(&base, &next, rules, min_removed).keeps_history {
             start.history = start.history.max(applied.first_needed_index().min(index + 1));
         }

@@ -243,6 +243,11 @@ impl PartitionLog {
         self.core.lock().erase_within = time;
     }
 
+    /// The lowest index of an entry that has left the log, and whose bytes may still be on the disk. `None`: there is no such entry.
+    pub(crate) fn first_unerased(&self) -> Option<u64> {
+        self.core.lock().first_unerased()
+    }
+
     /// Whether purged entries are still on the disk well after the time of [`PartitionLog::erase_within`], or the cleaner
     /// has no space to remove them.
     pub(crate) fn is_erasure_overdue(&self) -> bool {

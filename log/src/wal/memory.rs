@@ -151,6 +151,17 @@ pub(crate) struct State {
     pub(super) erase_within: Option<Duration>,
     /// The cleaner has missed that deadline, or has no space to remove purged entries.
     pub(super) is_erasure_overdue: bool,
+    /// The first index of the durable log when the cleaner last took the vacated files. 0 until then.
+    first_at_last_take: u64,
+    /// The lowest index that an entry can have in the vacated files which the cleaner has taken and not deleted. `None`: there are none.
+    pub(super) first_in_taken: Option<u64>,
+}
+
+/// Files that have lost entries of a log.
+pub(super) struct VacatedFiles {
+    pub files: BTreeSet<FileId>,
+    /// None of these entries has a lower index.
+    pub first: u64,
 }
 
 impl State {
@@ -169,6 +180,8 @@ impl State {
             truncating_from: 0,
             erase_within: None,
             is_erasure_overdue: false,
+            first_at_last_take: 0,
+            first_in_taken: None,
         }
     }
 
@@ -343,8 +356,16 @@ impl State {
     }
 
     /// The files that have lost entries of this log since the last call.
-    pub(super) fn take_vacated(&mut self) -> BTreeSet<FileId> {
-        std::mem::take(&mut self.durable.index.vacated)
+    pub(super) fn take_vacated(&mut self) -> VacatedFiles {
+        self.first_in_taken = self.first_unerased();
+        let first = std::mem::replace(&mut self.first_at_last_take, self.durable.log.first());
+        VacatedFiles { files: std::mem::take(&mut self.durable.index.vacated), first }
+    }
+
+    /// The lowest index of an entry that has left the log, and whose bytes may still be in a file. `None`: there is no such entry.
+    pub(super) fn first_unerased(&self) -> Option<u64> {
+        let first_in_new = (!self.durable.index.vacated.is_empty()).then_some(self.first_at_last_take);
+        self.first_in_taken.into_iter().chain(first_in_new).min()
     }
 
     // Changes of the durable log, by the writer after a sync.

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     batch::Batch,
     halt::Halt,
-    id::PartitionId,
+    id::{Offset, PartitionId},
     partition::AppliedState,
     producer::KeyDigest,
     wal::{EntryKind, LogHash, PartitionLog},
@@ -172,6 +172,7 @@ impl Checkpoints {
 
     /// As [`Checkpoints::prepare_base`], for an applied entry without a checkpoint. Applies the base and the log to `scratch`,
     /// which must be empty. After [`REPLAY_BYTES`] the replay ends, so the result may be at an earlier entry.
+    /// With `erases_rows`, its table has no row that was replaced or removed.
     pub(crate) async fn replay_base(
         &self,
         log: &PartitionLog,
@@ -179,6 +180,7 @@ impl Checkpoints {
         scratch: AppliedState,
         index: u64,
         start: Option<LogStart>,
+        erases_rows: bool,
     ) -> io::Result<Base> {
         assert_eq!(scratch.next_index(), 0, "the state for a replay has applied entries");
         log.flushed().await?;
@@ -195,9 +197,14 @@ impl Checkpoints {
                 return Err(io::Error::other(fault.clone()));
             }
 
+            if erases_rows {
+                scratch.erase_replaced_rows();
+            }
             let image = scratch.image().expect("it has a base or an entry");
             let index = image.reached().index;
-            if !store.read_summaries(partition)?.iter().any(|at| at.last.index == index) {
+
+            let existing = store.read_summaries(partition)?.into_iter().find(|at| at.last.index == index);
+            if existing.is_none_or(|at| erases_rows && at.may_have_replaced_rows(at.position())) {
                 store.write_replayed(partition, image).map_err(|error| writer::report(store, partition, error))?;
             }
 
@@ -219,6 +226,21 @@ impl Checkpoints {
             Ok(())
         })
         .await
+    }
+
+    /// Removes the files that are older than the base: damaged tables, and the checkpoints that a crash has left behind.
+    pub(crate) async fn remove_outdated(&self, partition: PartitionId) -> io::Result<()> {
+        self.run(move |store| {
+            store.remove_outdated_evidence(partition);
+            store.remove_unneeded(partition);
+            Ok(())
+        })
+        .await
+    }
+
+    /// See [`Store::erased_offset`].
+    pub(crate) fn erased_offset(&self, partition: PartitionId) -> Option<Offset> {
+        self.store.erased_offset(partition)
     }
 
     /// Size of all checkpoints of a partition that were read or written, with their tables.

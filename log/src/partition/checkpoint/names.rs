@@ -67,9 +67,9 @@ impl FileName {
         with_suffix(path, ASIDE)
     }
 
-    /// Whether this is a file that could not be read and is kept as evidence.
-    pub(super) fn is_set_aside(name: &str) -> bool {
-        name.strip_suffix(ASIDE).is_some_and(|name| FileName::parse(name).is_some())
+    /// The original name of a file that could not be read and is kept as evidence.
+    pub(super) fn parse_set_aside(name: &str) -> Option<Self> {
+        FileName::parse(name.strip_suffix(ASIDE)?)
     }
 }
 

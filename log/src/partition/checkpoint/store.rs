@@ -7,14 +7,14 @@ use super::{
     archive::{Archive, ArchiveDamage, ArchivedEntry, DamagedBlock, LogStart},
     file::{self, FileError, Owner},
     names::{FileKind, FileName},
-    summary::{CheckpointSummary, MIN_LOG_RATIO, bytes_on_disk, choose_kept, space_for_purges},
+    summary::{CheckpointSummary, MIN_LOG_RATIO, bytes_on_disk, choose_kept, is_older, space_for_purges},
     table::{self, Table},
 };
 use crate::{
     decoding::decode_exact,
     error::OpenError,
     halt::Halt,
-    id::PartitionId,
+    id::{Offset, PartitionId},
     partition::{Image, TableImage, fold::SnapshotError},
     world::{Disk, DiskFile, Halter},
 };
@@ -119,6 +119,8 @@ struct PartitionFiles {
     tables: BTreeSet<u64>,
     /// All archives. Each has the index of its checkpoint.
     archives: BTreeSet<u64>,
+    /// The tables that could not be read before the last start, and are kept as evidence.
+    damaged: BTreeSet<u64>,
 }
 
 /// Files that can be removed, by the index of their last entry.
@@ -145,7 +147,8 @@ impl PartitionFiles {
     fn drop_unneeded(&mut self, all: &[CheckpointSummary]) -> UnneededFiles {
         let fixed_end = all.partition_point(|at| Some(at.last.index) <= self.base.max(self.next_base));
         let (fixed, later) = all.split_at(fixed_end);
-        let mut kept = choose_kept(later, fixed.last().map_or(0, |at| at.log_bytes));
+        let later = Vec::from_iter(later.iter().filter(|at| !self.is_outdated(at)).copied());
+        let mut kept = choose_kept(&later, fixed.last().map_or(0, |at| at.log_bytes));
         kept.extend(fixed.iter().filter(|at| Some(at.last.index) >= self.base));
 
         let mut checkpoints = std::mem::take(&mut self.unused);
@@ -163,8 +166,39 @@ impl PartitionFiles {
         UnneededFiles { checkpoints, tables }
     }
 
+    fn base_summary(&self) -> Option<CheckpointSummary> {
+        *self.checkpoints.get(&self.base?)?
+    }
+
+    /// Whether a checkpoint keeps a table on disk that may have rows which purged records have replaced or removed.
+    fn is_outdated(&self, checkpoint: &CheckpointSummary) -> bool {
+        let Some(base) = self.base_summary() else { return false };
+        let newest = self.checkpoints.values().flatten().next_back();
+        let is_needed = checkpoint.table == base.table || newest.is_some_and(|newest| newest.table == checkpoint.table);
+        !is_needed && checkpoint.may_have_replaced_rows(base.start.position)
+    }
+
+    /// See [`Store::erased_offset`].
+    fn erased_offset(&self) -> Offset {
+        let Some(base) = self.base_summary() else { return 0 };
+        let start = base.start.position;
+
+        let mut others = self.checkpoints.keys().chain(&self.unused).chain(&self.archives);
+        if others.any(|index| *index < base.last.index) || self.damaged.iter().any(|table| is_older(*table, start)) {
+            return 0;
+        }
+
+        let trimmed_before = |table: &u64| {
+            let naming = self.checkpoints.values().flatten().filter(|at| at.table == Some(*table));
+            naming.map(|at| at.trimmed).max().unwrap_or(0)
+        };
+        let older = self.tables.iter().filter(|table| base.table != Some(**table) && is_older(**table, start));
+        older.map(trimmed_before).fold(start.offset, Offset::min)
+    }
+
     fn is_empty(&self) -> bool {
-        self.checkpoints.is_empty() && self.unused.is_empty() && self.tables.is_empty() && self.archives.is_empty()
+        let others = [&self.unused, &self.tables, &self.archives, &self.damaged];
+        self.checkpoints.is_empty() && others.into_iter().all(BTreeSet::is_empty)
     }
 
     /// Drops the archives that no checkpoint names, and returns them.
@@ -227,8 +261,12 @@ impl Store {
                     files.entry(partition).or_default().archives.insert(index);
                 }
                 None if FileName::is_unfinished(&name) => disk.remove_file(&dir.join(&name))?,
-                None if FileName::is_set_aside(&name) => {}
-                None => tracing::warn!(folder = %dir.display(), name, "ignoring a file that is no checkpoint"),
+                None => match FileName::parse_set_aside(&name) {
+                    Some(FileName { partition, index, .. }) => {
+                        files.entry(partition).or_default().damaged.insert(index);
+                    }
+                    None => tracing::warn!(folder = %dir.display(), name, "ignoring a file that is no checkpoint"),
+                },
             }
         }
         Ok(files)
@@ -282,9 +320,31 @@ impl Store {
     }
 
     pub(crate) fn base_summary(&self, partition: PartitionId) -> Option<CheckpointSummary> {
-        let files = self.files();
-        let files = files.get(&partition)?;
-        *files.checkpoints.get(&files.base?)?
+        self.files().get(&partition)?.base_summary()
+    }
+
+    /// An offset below which no file has a record, or a row that such a record has replaced. This assumes that the base has none.
+    /// `None`: the partition has no files.
+    pub(crate) fn erased_offset(&self, partition: PartitionId) -> Option<Offset> {
+        // An unfinished transfer may be that of any earlier base.
+        if self.transfers().contains_key(&partition) {
+            return Some(0);
+        }
+        self.files().get(&partition).filter(|files| !files.is_empty()).map(PartitionFiles::erased_offset)
+    }
+
+    /// Removes the damaged tables that are older than the first entry which the partition keeps.
+    pub(crate) fn remove_outdated_evidence(&self, partition: PartitionId) {
+        let Some(start) = self.base_summary(partition).map(|base| base.start.position) else { return };
+        let mut outdated = self.files().entry(partition).or_default().damaged.clone();
+        outdated.retain(|table| is_older(*table, start));
+
+        self.remove_damaged(partition, &outdated);
+        self.files().entry(partition).or_default().damaged.retain(|table| !outdated.contains(table));
+    }
+
+    fn remove_damaged(&self, partition: PartitionId, tables: &BTreeSet<u64>) {
+        self.remove(tables.iter().map(|index| FileName::set_aside(&self.table_path(partition, *index))));
     }
 
     /// The files of bases that are gone. A start does not need the other checkpoints.
@@ -608,23 +668,41 @@ impl Store {
     /// Writes a checkpoint of a replayed state, which may be older than others. Removes nothing.
     pub(super) fn write_replayed(&self, partition: PartitionId, mut image: Image) -> Result<(), WriteError> {
         let index = image.reached().index;
-        let has_table = self.files().entry(partition).or_default().tables.contains(&index);
         let table = match image.take_table() {
             TableImage::None => None,
             TableImage::Unchanged(table) => Some(table),
-            // There was a checkpoint at this entry before, and later ones may still name its table.
-            TableImage::New(_, rows) if has_table => {
-                let table = self.table(partition, index).map_err(|error| WriteError::ReadBack(error.into()))?;
+            TableImage::New(_, rows) => {
                 let differs = || WriteError::Refused(io::Error::other("a table with other rows has the same name"));
-                Some(table.range(&[]).eq(rows).then_some(table).ok_or_else(differs)?)
+                Some(self.find_or_write_table(partition, index, rows)?.ok_or_else(differs)?)
             }
-            TableImage::New(_, rows) => Some(self.write_table(partition, index, rows)?),
         };
 
         let snapshot = image.encode(table.map(|table| table.reference().clone()));
         self.write_checkpoint(partition, &snapshot)?;
         self.files().entry(partition).or_default().add(CheckpointSummary::of(&snapshot));
         Ok(())
+    }
+
+    /// As [`Store::write_table`], for an entry that may have a table already. That one stays, because checkpoints may name it.
+    /// `None`: it has other rows.
+    pub(super) fn find_or_write_table(
+        &self,
+        partition: PartitionId,
+        index: u64,
+        rows: impl Iterator<Item = (Bytes, Bytes)>,
+    ) -> Result<Option<Table>, WriteError> {
+        if !self.files().entry(partition).or_default().tables.contains(&index) {
+            return self.write_table(partition, index, rows).map(Some);
+        }
+
+        let table = self.table(partition, index).map_err(|error| WriteError::ReadBack(error.into()))?;
+        Ok(table.range(&[]).eq(rows).then_some(table))
+    }
+
+    /// Records that the machine has switched to a table without writing a checkpoint, and removes the files that are not needed any more.
+    pub(super) fn set_table_in_use(&self, partition: PartitionId, index: u64) {
+        self.files().entry(partition).or_default().table_in_use = Some(index);
+        self.remove_unneeded(partition);
     }
 
     /// Writes the file of a checkpoint and reads it back.
@@ -727,6 +805,7 @@ impl Store {
         self.remove(checkpoints.into_iter().map(|index| self.path(partition, index)));
         self.remove(files.tables.into_iter().map(|index| self.table_path(partition, index)));
         self.remove(files.archives.into_iter().map(|index| self.archive_path(partition, index)));
+        self.remove_damaged(partition, &files.damaged);
     }
 
     /// Deletes files. A file that cannot be deleted, or reappears after a power cut, does no harm, because the newest checkpoint is used.

@@ -23,6 +23,8 @@ pub(crate) struct CheckpointSummary {
     pub last: LogId,
     /// The applied offset after that entry.
     pub end: Offset,
+    /// The start of the partition after that entry. Records below it are trimmed.
+    pub trimmed: Offset,
     /// Size of the log up to `last`, including purged entries.
     pub log_bytes: u64,
     /// Three parts of that size: accepted records; bookkeeping (cursor commits, rejected batches, entries without a batch); and command
@@ -56,6 +58,7 @@ impl CheckpointSummary {
         CheckpointSummary {
             last,
             end: fold.end_offset,
+            trimmed: fold.start_offset,
             log_bytes: log_bytes(last.index, fold.bytes),
             record_bytes: fold.record_bytes,
             bookkeeping_bytes: fold.bookkeeping_bytes,
@@ -72,6 +75,17 @@ impl CheckpointSummary {
     pub(crate) fn position(&self) -> LogPosition {
         LogPosition { offset: self.end, index: self.last.index + 1 }
     }
+
+    /// Whether its table may have a row that a record before this position has replaced or removed. No table has such rows for the
+    /// records that were trimmed when its checkpoint was written.
+    pub(crate) fn may_have_replaced_rows(&self, before: LogPosition) -> bool {
+        self.trimmed < before.offset && self.table.is_some_and(|table| is_older(table, before))
+    }
+}
+
+/// Whether the table with this index lacks an entry before a position.
+pub(super) fn is_older(table: u64, position: LogPosition) -> bool {
+    table.saturating_add(1) < position.index
 }
 
 /// Chooses which checkpoints to keep of those after the base, which are in ascending order. `base_bytes` is the size of the log up to the

@@ -12,7 +12,7 @@ use crate::{
     id::PartitionId,
     partition::{AppliedState, Image, TableImage},
 };
-use std::{io, sync::Arc};
+use std::{cmp::Ordering, io, sync::Arc};
 use tokio::sync::{mpsc, oneshot};
 
 pub(super) enum Job {
@@ -44,13 +44,13 @@ pub(super) async fn run(store: Arc<Store>, mut jobs: mpsc::Receiver<Job>) {
 
 /// Writes a checkpoint, unless there is a newer one. The machine learns when its rows are in a table.
 pub(super) fn save(store: &Store, partition: PartitionId, applied: &AppliedState, image: Image) -> io::Result<()> {
-    if Some(image.reached().index) <= store.newest(partition) {
-        return Ok(());
-    }
+    let saved = match Some(image.reached().index).cmp(&store.newest(partition)) {
+        Ordering::Less => return Ok(()),
+        Ordering::Equal => save_table(store, partition, image),
+        Ordering::Greater => save_image(store, partition, image),
+    };
 
-    if let Some(NewTable { freeze, table }) =
-        save_image(store, partition, image).map_err(|error| report(store, partition, error))?
-    {
+    if let Some(NewTable { freeze, table }) = saved.map_err(|error| report(store, partition, error))? {
         applied.table_written(freeze, table);
     }
     Ok(())
@@ -70,6 +70,18 @@ pub(super) fn report(store: &Store, partition: PartitionId, error: WriteError) -
             io::Error::new(kind, error)
         }
     }
+}
+
+/// Writes only the new table of an image, if it has one: a replay has written the checkpoint at its entry already. Without that table,
+/// an idle partition would keep its old one for ever, with the rows that were replaced.
+fn save_table(store: &Store, partition: PartitionId, mut image: Image) -> Result<Option<NewTable>, WriteError> {
+    let TableImage::New(freeze, rows) = image.take_table() else { return Ok(None) };
+    let index = image.reached().index;
+
+    // The rows differ if the checkpoint is the snapshot of another state version.
+    let Some(table) = store.find_or_write_table(partition, index, rows)? else { return Ok(None) };
+    store.set_table_in_use(partition, index);
+    Ok(Some(NewTable { freeze, table }))
 }
 
 /// Writes the table first, because the checkpoint names it. Returns the table if it is new.

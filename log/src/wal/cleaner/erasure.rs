@@ -6,7 +6,7 @@
 //! at once. Otherwise a node that restarts often would never erase them.
 use super::{Cleaner, Survey};
 use crate::{
-    wal::{Space, queue::Urgency, segment::FileId, write_batch::Op},
+    wal::{Space, memory::VacatedFiles, queue::Urgency, segment::FileId, write_batch::Op},
     world::Instant,
 };
 use std::time::Duration;
@@ -18,15 +18,18 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(60);
 pub(super) struct VacatedFile {
     noticed: Instant,
     is_from_recovery: bool,
+    /// None of these entries has a lower index.
+    first: u64,
 }
 
 impl Cleaner {
     /// Records the files that have lost entries since the last call.
     pub(super) fn note_vacated(&mut self, is_from_recovery: bool) {
         for core in self.partitions() {
-            for file in core.lock().take_vacated() {
-                let files = self.vacated.entry(core.id()).or_default();
-                files.entry(file).or_insert_with(|| VacatedFile { noticed: Instant::now(), is_from_recovery });
+            let VacatedFiles { files, first } = core.lock().take_vacated();
+            for file in files {
+                let known = self.vacated.entry(core.id()).or_default();
+                known.entry(file).or_insert_with(|| VacatedFile { noticed: Instant::now(), is_from_recovery, first });
             }
         }
     }
@@ -43,6 +46,7 @@ impl Cleaner {
         for core in self.partitions() {
             let Some(files) = self.vacated.get_mut(&core.id()) else { continue };
             files.retain(|file, _| !self.shared.is_deleted(*file));
+            core.lock().first_in_taken = files.values().map(|vacated| vacated.first).min();
 
             let within = core.lock().erase_within;
             let mut is_overdue = self.lacks_space && !files.is_empty();

@@ -1,7 +1,7 @@
 //! Randomness from the thread's generator, which the operating system seeds.
 use crate::world::Rng;
 
-/// Cryptographically strong random bits.
+/// Cryptographically strong random bits. The keys of people depend on that.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealRng;
 

@@ -48,7 +48,7 @@ fn invalid(what: impl ToString) -> WriteError {
 }
 
 impl Store {
-    fn transfers(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Transfer>> {
+    pub(super) fn transfers(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Transfer>> {
         self.transfers.lock().expect("no panic while it is locked")
     }
 

@@ -36,6 +36,10 @@ pub(crate) struct Aggregates {
     bytes: u64,
     /// The largest aggregate that was written or restored into memory. If it shrinks, the next larger write takes its place.
     largest: Option<AggregateSize>,
+    /// A recent change may hide a row of the table, or a frozen one.
+    hides_rows: bool,
+    /// The next `freeze` must begin a new table, so that the hidden rows leave the disk.
+    erases_hidden_rows: bool,
 }
 
 /// The size of one aggregate.
@@ -153,6 +157,8 @@ impl Aggregates {
     /// Adds a row of a checkpoint, which the sum includes already. `false`: the key was there before.
     pub(crate) fn restore_row(&mut self, key: &str, value: Option<&[u8]>) -> bool {
         let is_new = self.recent.get(key).is_none();
+        // Looking each key up would read most of the table.
+        self.hides_rows = self.table.is_some();
         self.recent.set(key.into(), value.map(Into::into));
         self.track_size(key, value.map_or(0, <[u8]>::len));
         is_new
@@ -173,6 +179,7 @@ impl Aggregates {
         if let Some(before) = before {
             self.sum = self.sum.wrapping_sub(hash_of(key, before));
             self.bytes = self.bytes.saturating_sub(size_of_row(key, before));
+            self.hides_rows = self.hides_rows || matches!(before, Row::Table(_)) || self.frozen.get(key).is_some();
         }
         if let Some(after) = &after {
             self.sum = self.sum.wrapping_add(hash_of(key, after));
@@ -246,6 +253,11 @@ impl Aggregates {
         self.recent.bytes + self.frozen.bytes
     }
 
+    /// Makes the next `freeze` begin a new table, if the present one may have rows that were replaced or removed.
+    pub(crate) fn erase_hidden_rows(&mut self) {
+        self.erases_hidden_rows = self.hides_rows;
+    }
+
     /// Copies the aggregates for a checkpoint. They go to a new table if their changes are [over the limit](Self::is_over). So the
     /// bytes written stay proportional to the bytes changed. A new table is also written if most rows of the old one are deleted,
     /// because deletions count as only a few changed bytes, or if the old one is a scratch table, which no checkpoint can name.
@@ -255,12 +267,15 @@ impl Aggregates {
         let has_shrunk =
             may_have_shrunk && table_bytes.saturating_sub(limit) / 2 > self.bytes.saturating_add(others.bytes);
         let is_scratch = self.table.as_ref().is_some_and(Table::is_scratch);
-        let is_due = self.is_over(limit, others) || has_shrunk || others.need_new_table || is_scratch;
+        let is_needed = others.need_new_table || is_scratch || self.erases_hidden_rows;
+        let is_due = self.is_over(limit, others) || has_shrunk || is_needed;
         if self.frozen.rows.is_empty() && !is_due {
             return self.table.clone().map_or(TableImage::None, TableImage::Unchanged);
         }
 
         self.freezes += 1;
+        self.hides_rows = false;
+        self.erases_hidden_rows = false;
         if self.frozen.rows.is_empty() {
             self.frozen = std::mem::take(&mut self.recent);
         } else {

@@ -88,6 +88,8 @@ pub(crate) struct State {
     partition: AnyPartition,
     /// The offset of the next event.
     end: u64,
+    /// The table includes all events below this offset, and perhaps later ones.
+    table_end: u64,
     time: Timestamp,
     timers: OrdMap<u64, Arc<pb::Timer>>,
     /// The timers that are not effects.
@@ -129,6 +131,7 @@ impl State {
             aggregates: Aggregates::default(),
             partition: AnyPartition(partition),
             end: 0,
+            table_end: 0,
             time: Timestamp::default(),
             timers: OrdMap::new(),
             timers_due: OrdSet::new(),
@@ -329,7 +332,18 @@ impl State {
 
     /// The aggregates for the table of a checkpoint. If more than `limit` bytes have changed, that is a new table.
     pub(crate) fn freeze(&mut self, limit: u64, others: OtherRows) -> TableImage {
-        self.aggregates.freeze(limit, others)
+        let image = self.aggregates.freeze(limit, others);
+        if matches!(image, TableImage::New(..)) {
+            self.table_end = self.end;
+        }
+        image
+    }
+
+    /// See [`Machine::erase_replaced_rows`](corduroy_log::Machine::erase_replaced_rows).
+    pub(crate) fn erase_replaced_rows(&mut self, below: u64) {
+        if self.table_end < below {
+            self.aggregates.erase_hidden_rows();
+        }
     }
 
     /// Whether so many rows have changed that they should move from memory into a table.
@@ -554,6 +568,7 @@ impl State {
             lineage: encoded.lineage(),
             copied: encoded.copied,
             end: encoded.end,
+            table_end: if encoded.aggregates.is_empty() { encoded.end } else { 0 },
             time: Timestamp(encoded.time),
             aggregates: Aggregates::restore(table, encoded.sum, encoded.bytes),
             ..self
