@@ -6,10 +6,11 @@
 //!
 //! Start at [`checker`]. [`wal_sim`] simulates storage and recovery of one node, [`sim`] the log of a whole cluster,
 //! [`shop_sim`] services on a cluster, [`links_sim`] its broken links, [`space_sim`] its disk space, and [`weeks_sim`] its promises over weeks; [`driver`] runs
-//! their seeds. [`pages`] reads the documentation for the tests that check it.
+//! their seeds. [`pages`] reads the documentation for the tests that check it, and [`forensics`] searches files for the keys of people.
 
 pub mod checker;
 pub mod driver;
+pub mod forensics;
 pub mod links_sim;
 pub mod mutations;
 pub mod pages;

@@ -44,6 +44,7 @@ pub struct App {
     pub(crate) commands: Vec<Subcommand>,
     pub(crate) suggestions: Vec<Suggestion>,
     steps: Vec<Step>,
+    has_people: bool,
 }
 
 /// An optional part of a program, such as the crate `corduroy-webhooks`.
@@ -75,6 +76,7 @@ impl App {
             commands: commands::builtin(),
             suggestions: Vec::new(),
             steps: Vec::new(),
+            has_people: false,
         }
     }
 
@@ -134,6 +136,15 @@ impl App {
         F: Future<Output = Result<P, ProjectionError>> + Send + 'static,
     {
         self.node(move |node, _| node.projection(open.clone()))
+    }
+
+    /// Stores a key for each person, so that the program can seal personal data with [`People`](crate::People). Also adds the commands
+    /// `people forget` and `people show`. A second call changes nothing.
+    pub fn people(mut self) -> Self {
+        if !std::mem::replace(&mut self.has_people, true) {
+            self.commands.push(commands::people());
+        }
+        self.node(|node, _| node.people())
     }
 
     /// Adds routes to the HTTP port of every node.

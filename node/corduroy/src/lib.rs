@@ -22,6 +22,7 @@
 //! |---|---|
 //! | write the rules of a service | [`Aggregate`], and the module [`service`] |
 //! | call the outside, keep a read model | [`Effect`], [`projection`] |
+//! | store personal data that can be erased | [`Sealed`], [`People`] |
 //! | serve HTTP | [`Routes`], [`Caller`] in their handlers, [`ProblemKind`] for statuses |
 //! | add subcommands, console pages, tasks or settings | [`App`], [`cli`], [`console`] |
 //! | test | `testing` (with the feature `testing`) for rules and simulations, [`cluster`] for processes |
@@ -59,6 +60,7 @@ pub use corduroy_runtime::{
     config::{self, SettingsReader},
     console, grpc,
     http::{self, Caller, Json, Problem, ProblemKind, Routes},
+    people::{self, People, PeopleError, Sealed},
     program, projection, prost, schemars,
     service::{
         self, Aggregate, At, CodecError, Contract, Decide, Effect, EffectError, EffectResult, Head, IndexKey,
@@ -74,7 +76,7 @@ pub use tokio;
 pub mod prelude {
     pub use crate::{
         Aggregate, App, Caller, Contract, Decide, Effect, EffectError, EffectResult, IndexKey, IndexQuery, Job, Json,
-        Page, Problem, Refusal, Right, Routes, Sources, Start, Timestamp,
+        Page, People, Problem, Refusal, Right, Routes, Sealed, Sources, Start, Timestamp,
         axum::{Extension, extract::State, http::StatusCode},
         contract,
         http::{Path, Query, delete, get, patch, post, put},

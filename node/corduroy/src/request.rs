@@ -76,6 +76,11 @@ impl HttpArgs {
         run(self, request, format, text)
     }
 
+    /// Sends a request as [`HttpArgs::send`] does, and returns the body of the response.
+    pub(crate) async fn fetch(&self, client: &HttpClient, request: &Request) -> Result<Value, Failure> {
+        Ok(fetch(self, client, request, &request.uri()?).await?.body)
+    }
+
     /// Runs a command with a client for the HTTP ports.
     pub async fn run(&self, command: impl AsyncFnOnce(HttpClient) -> Result<(), Failure>) -> Result<(), Failure> {
         self.credentials.run_http(&self.http, command).await

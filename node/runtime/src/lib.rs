@@ -22,13 +22,13 @@
 //! | `node` | starts all parts, joins a cluster, and shuts down in order | [`Node`] and its [`Builder`] |
 //! | `api` | the ports: HTTP with the console, gRPC and Kafka | [`http`], [`grpc`], [`console`], [`streams`] |
 //! | `monitoring` | readiness, alerts, diagnostics, `status` and `why` | |
-//! | `engine` | runs services on the log: replicas, leaders, and calls to them | [`calls`], [`projection`] |
+//! | `engine` | runs services on the log: replicas, leaders, and calls to them | [`calls`], [`people`], [`projection`] |
 //! | `service` | what the author of a service implements, and the state that results. No I/O | [`service`] |
 //! | `groups` | the coordinator of consumer groups | |
 //! | `security` | the cluster key, sign-in, rights and the audit log | [`access`] |
 //! | `telemetry`, `config` | metrics, traces and log lines; settings | [`config`] |
 //!
-//! **Invariant**: this crate contains no service.
+//! **Invariant**: this crate contains no service but the one with the keys of [`people`], which a program has to ask for.
 
 #[cfg(all(test, not(all(feature = "cron", feature = "kafka", feature = "testing"))))]
 compile_error!(
@@ -68,7 +68,7 @@ pub mod testing;
 #[doc(hidden)]
 pub use api::kafka_port;
 #[doc(hidden)]
-pub use monitoring::data_loss;
+pub use monitoring::{data_loss, erasure};
 #[doc(hidden)]
 pub use {engine::registry::Registry, monitoring::status, node::os, node::signals, security::audit};
 
@@ -78,6 +78,7 @@ pub use config::start_error::StartError;
 pub use engine::{
     calls,
     leader::loop_monitor::{LoopMonitor, LoopReporter, LoopStatus},
+    people,
     projection::{self, ConsumerOffset, ConsumerPause},
     replica::rehearsal::RehearsalResult,
 };

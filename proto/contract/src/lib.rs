@@ -19,6 +19,7 @@
 //!
 //! The crate `corduroy` exports all of this. Depend on this one in a crate that has only contracts.
 mod json;
+mod sealed;
 
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ mod tests;
 #[cfg(feature = "protobuf")]
 #[doc(hidden)]
 pub use prost;
+pub use sealed::{SEALED_PREFIX, Sealed, check_person};
 
 use serde::{Serialize, de::DeserializeOwned};
 use std::{

@@ -23,6 +23,7 @@ mod man;
 mod members;
 pub(crate) mod new;
 mod node;
+mod people;
 mod read;
 mod rehearse;
 mod repository;
@@ -137,6 +138,11 @@ pub(crate) fn builtin() -> Vec<Subcommand> {
         Subcommand::new(SHELL, "man", |args, app, _| man::run(&args, &command_line(app)?)),
         Subcommand::new(SHELL, "exit-codes", |_: exit::Args, _, _| exit::print()),
     ]
+}
+
+/// The subcommand of programs that store the keys of people.
+pub(crate) fn people() -> Subcommand {
+    Subcommand::new(OPERATIONS, "people", |args, _, format| people::run(&args, format))
 }
 
 /// The command line of a program. Fails if two subcommands have the same name, or one has its own `--format`.
@@ -298,9 +304,10 @@ mod tests {
             let below: String = below.map(|sub| pages(sub, level + 1)).collect();
             format!("\n{} {title}\n\n```text\n{help}```\n{below}", "#".repeat(level.max(2)))
         }
-        let mut command = command_line(&App::new("corduroy").plugin(crate::NewProject)).expect("valid").term_width(100);
+        let mut command =
+            command_line(&App::new("corduroy").people().plugin(crate::NewProject)).expect("valid").term_width(100);
         command.build();
-        let commands = "# Commands\n\nGenerated from the code. Every program has these commands under its own name, except `new`.\n";
+        let commands = "# Commands\n\nGenerated from the code. Every program has these commands under its own name, except `new`. Only programs with [personal data](../use/personal-data.md) have `people`.\n";
         let settings = "# Settings\n\nGenerated from the code. [Configuration](../operate/configuration.md) explains each setting. \
             Some ranges depend on other settings.\n\n| key | default | range |\n|---|---|---|\n";
         let rows = corduroy_runtime::config::reference()

@@ -28,7 +28,7 @@ use crate::{
 };
 use corduroy_log::{
     Ack, AppendOptions, CLUSTER_TOPIC, Consistency, Log, LogError, NewRecord, NodeId, Offset, Partition,
-    ProjectionCursor, Record, Topic, check_cursor_name, check_topic_name, partition_for_key,
+    ProjectionCursor, Record, Topic, check_cursor_name, check_not_people, check_topic_name, partition_for_key,
 };
 use corduroy_proto::Header;
 use futures::{
@@ -552,6 +552,7 @@ fn check_name(topic: &str) -> Result<(), LogError> {
 /// Refuses invalid topic names, and topics whose names begin with `_`: clients cannot have cursors in them.
 pub(crate) fn check_cursors(topic: &str) -> Result<(), LogError> {
     check_name(topic)?;
+    check_not_people(topic, "changed")?;
     if topic.starts_with('_') { Err(written_by_nodes(topic)) } else { Ok(()) }
 }
 
@@ -562,6 +563,8 @@ pub(crate) fn check_retention(topic: &str) -> Result<(), LogError> {
 
 /// Refuses to add partitions to a topic that clients can only read. For a service, the error has the remedy.
 pub(crate) fn check_growable(registry: &Registry, name: &str, total: u32) -> Result<(), LogError> {
+    check_not_people(name, "changed")?;
+
     let log = registry.log()?;
     if let Some(topic) = log.topic(name).filter(|topic| topic.service.as_deref() == Some(name)) {
         topic.check_growth(total, log.limits().partitions)?;

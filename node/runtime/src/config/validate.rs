@@ -115,7 +115,7 @@ impl SettingsReader {
         services.sort();
         services.dedup();
 
-        for service in &services {
+        for service in services.iter().filter(|service| *service != corduroy_log::PEOPLE_TOPIC) {
             check_name(service).map_err(|_| {
                 let problem = "is not a valid service name: use up to 63 of a-z, 0-9, '.', '_' and '-'";
                 self.wrong("services", format!("{service:?}"), problem)

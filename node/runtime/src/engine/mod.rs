@@ -24,5 +24,8 @@ pub(crate) mod registry;
 // Sends commands and queries from any node to the nodes of a partition.
 pub mod calls;
 
+// Seals personal data with one key for each person, and destroys such keys.
+pub mod people;
+
 // Read models in databases of the program.
 pub mod projection;

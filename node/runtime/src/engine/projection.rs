@@ -16,6 +16,7 @@ use crate::{
     engine::{
         calls::Services,
         leader::loop_monitor::LoopReporter,
+        people::People,
         start::{Delivery, MergingReader, SourcePosition},
     },
     service::{Contract, Received, Start, Storable, text_key, with_causes},
@@ -99,6 +100,14 @@ pub struct Batch<P: Projection> {
     pub previous: String,
     /// The position after these events: a short text with the offsets of all partitions.
     pub position: String,
+    /// Opens the personal data in these states and events. To forget a person deletes nothing that the projection has stored.
+    pub people: People,
+}
+
+impl<P: Projection> Batch<P> {
+    fn empty(previous: String, position: String, people: People) -> Self {
+        Batch { states: Vec::new(), events: Vec::new(), previous, position, people }
+    }
 }
 
 /// A directory for the program's own files on this node: `app` in its data directory. It exists when a projection is
@@ -321,7 +330,7 @@ async fn follow<P: Projection>(
     // Store the start at once. Otherwise a restart would choose a later one, and miss the events in between.
     if stored.is_empty() {
         stored = serde_json::to_string(&position)?;
-        let first = Batch { states: Vec::new(), events: Vec::new(), previous: String::new(), position: stored.clone() };
+        let first = Batch::empty(String::new(), stored.clone(), services.people());
         timeout(TIMEOUT, projection.apply(first)).await??;
     }
 
@@ -332,7 +341,7 @@ async fn follow<P: Projection>(
 
     let (progress, stored_offsets) = watch::channel(position.offsets());
     let committing = cursors.follow(position.offsets(), stored_offsets);
-    let running = Running { projection, position, stored, progress };
+    let running = Running { projection, position, stored, progress, people: services.people() };
     let applying = running.apply_all(reads, reporter, pauses);
     let Select2::Second(failed) = world::select2(committing, applying).await;
     failed
@@ -346,6 +355,7 @@ struct Running<P> {
     stored: String,
     /// Gets the offsets after each batch, for the cursors.
     progress: watch::Sender<Vec<Offset>>,
+    people: People,
 }
 
 impl<P: Projection> Running<P> {
@@ -355,7 +365,7 @@ impl<P: Projection> Running<P> {
         reporter: &LoopReporter,
         pauses: &mut Backoff,
     ) -> Result<Infallible, ProjectionError> {
-        let Running { mut projection, mut position, mut stored, progress } = self;
+        let Running { mut projection, mut position, mut stored, progress, people } = self;
         loop {
             reporter.report(true, format!("at offsets {:?} of {}", position.offsets(), P::Source::NAME));
             let Read { partition, deliveries, end } = reads.next().await.ok_or("the subscription has ended")??;
@@ -365,7 +375,7 @@ impl<P: Projection> Running<P> {
             position.partitions[partition as usize] = end;
 
             let previous = std::mem::replace(&mut stored, serde_json::to_string(&position)?);
-            let batch = decode_batch::<P>(partition, deliveries, previous, stored.clone())?;
+            let batch = decode_batch(Batch::empty(previous, stored.clone(), people.clone()), partition, deliveries)?;
             timeout(TIMEOUT, projection.apply(batch)).await??;
             progress.send_replace(position.offsets());
             *pauses = PAUSES;
@@ -373,14 +383,13 @@ impl<P: Projection> Running<P> {
     }
 }
 
+/// Adds states and events to an empty batch.
 fn decode_batch<P: Projection>(
+    mut batch: Batch<P>,
     partition: u32,
     deliveries: Vec<Delivery>,
-    previous: String,
-    position: String,
 ) -> Result<Batch<P>, ProjectionError> {
     let topic = P::Source::NAME;
-    let mut batch: Batch<P> = Batch { states: Vec::new(), events: Vec::new(), previous, position };
     for delivery in deliveries {
         let source = delivery.cause(topic, partition);
         let record = NewRecord::from(delivery.record);

@@ -23,9 +23,10 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_log::{
-    Calls, Config, Env, Log, LogError, MachineFactory, Member, MemberState, NewTopic, Readiness, Refusals,
+    Calls, Config, Env, Log, LogError, MachineFactory, Member, MemberState, NewTopic, PEOPLE_TOPIC, Readiness,
+    Refusals, Retention,
     backup::{BackupError, BackupReplay, PointQuery, Progress},
-    check_name, check_topic_name, world,
+    check_name, check_not_people, check_topic_name, world,
 };
 use corduroy_proto::{
     runtime::{self as pb, service_call},
@@ -66,6 +67,8 @@ pub struct Registry {
     pub(crate) time_floor: Option<TimeFloor>,
     pub(crate) config: ServiceConfig,
     pub(crate) max_ages: BTreeMap<&'static str, Duration>,
+    /// The retention with which the topic `_people` is created. `None`: the program has not asked for that service.
+    pub(crate) key_retention: Option<Duration>,
     pub(crate) loops: LoopMonitor,
     /// Why this node refuses clients. Its ports record their causes here, too.
     pub(crate) refusals: Refusals,
@@ -140,8 +143,8 @@ impl Registry {
     /// Adds the same services, effects and settings to a simulated node.
     #[cfg(feature = "testing")]
     pub(crate) fn add_to(&self, registry: Registry) -> Registry {
-        let Registry { effects, duplicate, max_ages, .. } = self.clone();
-        self.hosts().fold(Registry { effects, duplicate, max_ages, ..registry }, |all, host| {
+        let Registry { effects, duplicate, max_ages, key_retention, .. } = self.clone();
+        self.hosts().fold(Registry { effects, duplicate, max_ages, key_retention, ..registry }, |all, host| {
             all.any_service(host.service.clone(), host.partitions)
         })
     }
@@ -161,13 +164,15 @@ impl Registry {
             if [NO_SERVICES, ALERTS].contains(name) {
                 return refuse(format!("a service cannot be named {name:?}: that name is reserved"));
             }
-            if let Err(error) = check_name(name) {
+            let is_built_in = *name == PEOPLE_TOPIC && self.key_retention.is_some();
+            if !is_built_in && let Err(error) = check_name(name) {
                 return refuse(format!("invalid name of a service: {error}"));
             }
 
             for source in host.listens() {
                 // The topics of the nodes begin with an underscore.
-                if let Err(error) = check_topic_name(source.strip_prefix('_').unwrap_or(source)) {
+                let is_valid = check_topic_name(source.strip_prefix('_').unwrap_or(source));
+                if let Err(error) = is_valid.and(check_not_people(source, "read")) {
                     return refuse(format!("service {name:?} cannot listen to {source:?}: {error}"));
                 }
             }
@@ -416,6 +421,7 @@ impl Registry {
         let new = NewTopic {
             service: Some(name.into()),
             replication: self.config.replication,
+            retention: Retention { age: self.key_retention.filter(|_| name == PEOPLE_TOPIC), bytes: None },
             ..NewTopic::new(name, partitions)
         };
 
@@ -582,7 +588,8 @@ fn is_enabled(services: &[String], name: &str) -> bool {
 /// A service that has a topic, although no member has it any more. A new service may be that one with another name, and must not begin
 /// with an empty state.
 fn find_dropped_service(log: &Log) -> Option<String> {
-    log.topics().into_iter().map(|topic| topic.name).find(|name| log.is_service_topic(name) && !log.has_service(name))
+    let mut names = log.topics().into_iter().map(|topic| topic.name).filter(|name| name != PEOPLE_TOPIC);
+    names.find(|name| log.is_service_topic(name) && !log.has_service(name))
 }
 
 fn staying_members(log: &Log) -> impl Iterator<Item = Member> {

@@ -11,6 +11,9 @@ pub(crate) mod diagnostics;
 // The report and the conditions of `status`, for the whole cluster.
 pub mod status;
 
+// Where the key of a forgotten person may still be.
+pub mod erasure;
+
 // What a change of a topic deletes.
 pub mod data_loss;
 

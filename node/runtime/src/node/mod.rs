@@ -23,6 +23,7 @@ use crate::{
     config::{ConfigError, NodeConfig, SettingsReader, start_error::StartError},
     engine::{
         calls::Services,
+        people::KEY_RETENTION,
         projection::{self, ConsumerOffset, DataDir, Projection, ProjectionError},
         registry::Registry,
     },
@@ -126,6 +127,17 @@ impl Builder {
             let dir = DataDir::of(node.shared.config());
             projection::run(node.services(), move || dir.clone().open(open.clone()))
         })
+    }
+
+    /// Adds the service `_people`, which stores the keys of [`Sealed`](crate::people::Sealed) values, and the routes with which
+    /// operators forget a person. As with any service, the node runs it unless the setting `services` names only others. A second call
+    /// changes nothing.
+    ///
+    /// Any node of the cluster can then use [`People`](crate::people::People), also one of a program without this call.
+    pub fn people(mut self) -> Self {
+        self.services = self.services.people();
+        self.site.has_people = true;
+        self
     }
 
     /// The services that were added.
@@ -249,10 +261,18 @@ impl Builder {
         })
     }
 
-    /// Reads the settings that depend on the added services: `subscription.NAME.max_age` ([`Builder::max_age`]).
-    pub fn read_settings(self, settings: &mut SettingsReader) -> Self {
+    /// Reads the settings that depend on the added services: `subscription.NAME.max_age` ([`Builder::max_age`]), and `people.keep`
+    /// ([`Builder::people`]).
+    pub fn read_settings(mut self, settings: &mut SettingsReader) -> Self {
         /// From a second to ten years.
         const AGES: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(315_576_000);
+
+        if self.site.has_people {
+            let times = Duration::from_secs(1)..=KEY_RETENTION;
+            let keep = settings.shared(|settings| settings.time("people.keep", KEY_RETENTION, times));
+            self.services = self.services.people_with(keep);
+        }
+
         let mut readers = self.services.names();
         readers.retain(|name| !self.services.listens(name).is_empty());
         readers.into_iter().fold(self, |builder, name| {

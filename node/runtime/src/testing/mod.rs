@@ -35,6 +35,8 @@ pub use simulation::{End, Simulation, SimulationError, Workload};
 use crate::{
     Builder, Node, StartError,
     config::{Listen, NodeConfig},
+    engine::people::{self, Sealed, cipher::Key, key_store::Person},
+    service::Storable,
 };
 use corduroy_log::{
     ClusterId, Config, NodeAddress, NodeId,
@@ -50,6 +52,32 @@ pub struct Keyed<T> {
     pub key: String,
     /// The event or the command.
     pub value: T,
+}
+
+/// Seals a value without a cluster, for [`Rules`] and for a [`Simulation`]. Equal values of one person give equal results. Its key is no
+/// secret, and no cluster has it: only [`opened`] opens the value. The nodes of a [`ServiceSim`] have real keys.
+///
+/// ```
+/// # use corduroy_runtime::testing::{opened, sealed};
+/// let address = sealed("c-17", &"ada@example.com".to_owned());
+/// assert_eq!((address.person(), opened(&address).as_str()), ("c-17", "ada@example.com"));
+/// ```
+///
+/// # Panics
+/// The id is invalid, or the value cannot be stored.
+pub fn sealed<T: Storable>(person: &str, value: &T) -> Sealed<T> {
+    let plaintext = people::encode(value).unwrap_or_else(|error| panic!("{error}"));
+    let ciphertext = Key::for_tests(person).encrypt(person, plaintext);
+    Sealed::from_parts(person, &ciphertext).unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// Opens a value of [`sealed`], such as in a fake effect or in an invariant.
+///
+/// # Panics
+/// The value is from elsewhere, or was changed.
+pub fn opened<T: Storable>(sealed: &Sealed<T>) -> T {
+    let value = people::decrypt(sealed, &Person::Active(Key::for_tests(sealed.person())));
+    value.unwrap_or_else(|error| panic!("{error}")).expect("the person has a key")
 }
 
 /// The commands that a partition remembers, by idempotency key.

@@ -257,6 +257,7 @@ impl admin_server::Admin for AdminApi {
         let entrance = caller.entrance();
         caller.record_urgent(format!("delete topic {name}")).await?;
 
+        corduroy_log::check_not_people(&name, "deleted").map_err(|error| self.status(&error))?;
         self.refresh_topic(&name).await?;
         if !self.shared.registry().is_service_topic(self.log()?, &name) {
             entrance::check_writable(self.shared.registry(), &name).map_err(|error| self.status(&error))?;

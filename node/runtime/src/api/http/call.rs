@@ -23,7 +23,10 @@ use crate::{
         },
         shared::Shared,
     },
-    engine::calls::{CommandAnswer, CommandError, CommandOptions, QueryResult, Selection, Services, hash_of_key},
+    engine::{
+        calls::{CommandAnswer, CommandError, CommandOptions, QueryResult, Selection, Services, hash_of_key},
+        people::{People, PeopleError},
+    },
     security::{
         access::{NotSignedIn, Principal, Right, Write, WriteKind},
         audit::Outcome,
@@ -36,6 +39,7 @@ use axum::{
     http::{Extensions, HeaderMap, HeaderValue, request::Parts},
 };
 use bytes::Bytes;
+use corduroy_contract::SEALED_PREFIX;
 use corduroy_log::{Consistency, Log, LogError, Timestamp};
 use corduroy_proto::runtime::{Position, QueryAnswer, command_call, query_call};
 use futures::{
@@ -52,7 +56,7 @@ use std::{
     },
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
-use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
 /// How long a read waits until a service has read its sources up to the client's session token.
 const SOURCES_TIMEOUT: Duration = Duration::from_secs(2);
@@ -136,6 +140,28 @@ struct Fingerprint {
     hasher: Mutex<Xxh3Default>,
     /// The hash at the first command, which all later commands use, too.
     hash: OnceLock<u64>,
+    /// The request has sealed a value. Then it has personal data, and a stored hash of it would confirm guesses.
+    has_sealed: AtomicBool,
+    /// Hash of the credentials with which the program signs its client in.
+    client: OnceLock<u64>,
+}
+
+impl Fingerprint {
+    /// The hash of the request, or that of its command if the request may have personal data. A retry seals its values again, which
+    /// gives the same ciphertext.
+    fn for_command(&self, what: &command_call::What) -> u64 {
+        if let command_call::What::Command(command) = what
+            && (self.has_sealed.load(Ordering::Relaxed) || has_sealed_value(command))
+        {
+            return xxh3_64_with_seed(command, self.client.get().copied().unwrap_or(0));
+        }
+        *self.hash.get_or_init(|| self.hasher.lock().unwrap_or_else(PoisonError::into_inner).digest())
+    }
+}
+
+/// Whether an encoded command has a sealed value. A handler may have sealed it with a handle that knows nothing of the request.
+fn has_sealed_value(command: &[u8]) -> bool {
+    command.windows(SEALED_PREFIX.len()).any(|bytes| bytes == SEALED_PREFIX.as_bytes())
 }
 
 #[derive(Default)]
@@ -355,12 +381,34 @@ impl Call {
         }
     }
 
+    /// Adds the credentials with which the program signs its client in. They also count if the rest of the request does not.
+    pub(super) fn set_client(&self, credentials: &[u8]) {
+        if let Some(Fingerprint { client, .. }) = &self.0.fingerprint {
+            client.get_or_init(|| xxh3_64(credentials));
+        }
+    }
+
+    /// The handle for personal data. Once it has sealed a value, no hash of the request is stored.
+    pub(crate) fn people(&self) -> People {
+        let call = self.clone();
+        self.services().people().with_before_seal(Arc::new(move || call.begin_sealing()))
+    }
+
+    fn begin_sealing(&self) -> Result<(), PeopleError> {
+        let Some(Fingerprint { hash, has_sealed, .. }) = &self.0.fingerprint else { return Ok(()) };
+        if hash.get().is_some() {
+            let why = "a handler must seal before it sends its first command: that command has stored a hash of the plain request";
+            return Err(PeopleError::Invalid(why.into()));
+        }
+
+        has_sealed.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// The fingerprint for a command to the aggregate with this key. Never 0. It includes the key, so that a retry whose handler
     /// chooses another aggregate is refused. Otherwise the handler would mistake the stored reply for a reply of that aggregate.
-    fn fingerprint(&self, key: &str) -> u64 {
-        let of_request = self.0.fingerprint.as_ref().map_or(0, |Fingerprint { hasher, hash }| {
-            *hash.get_or_init(|| hasher.lock().unwrap_or_else(PoisonError::into_inner).digest())
-        });
+    fn fingerprint(&self, key: &str, what: &command_call::What) -> u64 {
+        let of_request = self.0.fingerprint.as_ref().map_or(0, |fingerprint| fingerprint.for_command(what));
         // Credentials can be revoked, and created again with the same name. The new holder must not get the stored
         // answers of the old one, so the time of their creation is part of the hash.
         xxh3_64_with_seed(key.as_bytes(), of_request ^ self.principal().created().0).max(1)
@@ -378,7 +426,7 @@ impl Call {
                 timeout: self.services().default_timeout(),
                 ..CommandOptions::new(id)
             };
-            let fingerprint = self.fingerprint(key);
+            let fingerprint = self.fingerprint(key, &what);
 
             let bytes = key.len() + what.encoded_len();
             let write = Write { kind: WriteKind::Command, topic: at.service, partition: at.partition, bytes };
@@ -636,6 +684,51 @@ impl HandlerState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A request to change something, with this body.
+    fn request(body: &str) -> Call {
+        let state = HandlerState::for_tests();
+        let call = Call::new(&state, Principal::anyone(), &HeaderMap::new(), &Extensions::new(), Intent::Change);
+        let call = call.expect("a valid request");
+        call.add_to_fingerprint(&[body.as_bytes()]);
+        call
+    }
+
+    fn fingerprint(call: &Call, command: &'static str) -> u64 {
+        call.fingerprint("key", &command_call::What::Command(command.into()))
+    }
+
+    #[test]
+    fn fingerprint_of_a_request_that_seals_ignores_its_body() {
+        let sealing = |body, command| {
+            let call = request(body);
+            call.begin_sealing().expect("no command was sent");
+            fingerprint(&call, command)
+        };
+        assert_eq!(sealing("Ada", "open"), sealing("Bob", "open"));
+        assert_ne!(sealing("Ada", "open"), sealing("Ada", "close"));
+
+        let [ada, bob] = ["Ada", "Bob"].map(request);
+        assert_eq!(fingerprint(&ada, "set sealed1:AB:7"), fingerprint(&bob, "set sealed1:AB:7"));
+        assert_ne!(fingerprint(&ada, "open"), fingerprint(&bob, "open"));
+    }
+
+    #[test]
+    fn clients_of_the_program_have_other_fingerprints_if_they_seal() {
+        let [ada, bob] = ["Bearer a", "Bearer b"].map(|credentials| {
+            let call = request("");
+            call.set_client(credentials.as_bytes());
+            fingerprint(&call, "set sealed1:AB:7")
+        });
+        assert_ne!(ada, bob);
+    }
+
+    #[test]
+    fn sealing_after_a_command_is_refused() {
+        let call = request("Ada");
+        fingerprint(&call, "open");
+        assert!(call.begin_sealing().is_err_and(|error| error.to_string().contains("seal before")));
+    }
 
     #[test]
     fn partly_executed_request_has_an_unknown_outcome() {

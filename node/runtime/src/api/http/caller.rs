@@ -13,7 +13,10 @@ use crate::{
         page::PageQuery,
         position::Position,
     },
-    engine::calls::{Selection, Services, derived_id},
+    engine::{
+        calls::{Selection, Services, derived_id},
+        people::People,
+    },
     security::access::{Principal, Right},
     service::{
         At, CommandId, Contract, IndexKey, IndexQuery, Page, Received, Refusal, Service, Storable as _, decode_answer,
@@ -84,6 +87,14 @@ impl<S: Contract, State: Sync> FromRequestParts<State> for Caller<S> {
         let call = Call::from_request_parts(parts, &()).await?;
         check_service(call.services(), S::NAME)?;
         Ok(Caller::new(call))
+    }
+}
+
+impl<State: Sync> FromRequestParts<State> for People {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &State) -> Result<Self, Problem> {
+        Ok(Call::from_request_parts(parts, &()).await?.people())
     }
 }
 
@@ -384,6 +395,11 @@ impl<S> Caller<S> {
     /// The time by the clock of this machine, or the log time of what the request has read, if that is later.
     pub fn now(&self) -> Timestamp {
         self.call.now()
+    }
+
+    /// Seals and opens personal data for this request. An HTTP handler can also take [`People`] as an argument.
+    pub fn people(&self) -> People {
+        self.call.people()
     }
 
     /// The node's own client for all services, and its log. It checks no rights, and knows no idempotency keys or sessions.

@@ -302,6 +302,7 @@ impl Resource {
         let url = parts.uri.path_and_query().map_or("", |url| url.as_str());
         let client = client.map_or(&[][..], HeaderValue::as_bytes);
         call.add_to_fingerprint(&[parts.method.as_str().as_bytes(), b"\0", url.as_bytes(), b"\0", client, b"\0"]);
+        call.set_client(client);
         Ok(call)
     }
 

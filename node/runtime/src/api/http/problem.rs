@@ -10,7 +10,7 @@ pub(crate) use kinds::ProblemKinds;
 use super::html;
 use crate::{
     api::entrance::RequestError,
-    engine::calls::CommandError,
+    engine::{calls::CommandError, people::PeopleError},
     program,
     security::access::{AccessDenied, NotSignedIn},
     service::Refusal,
@@ -20,7 +20,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use corduroy_log::LogError;
+use corduroy_log::{LogError, PEOPLE_TOPIC};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -340,6 +340,21 @@ impl From<RequestError> for Problem {
             RequestError::TopicReplaced(_) => {
                 Problem::new(ProblemKind::OFFSET_OUT_OF_RANGE, error.to_string()).with("end", 0)
             }
+        }
+    }
+}
+
+impl From<PeopleError> for Problem {
+    fn from(error: PeopleError) -> Self {
+        let detail = error.to_string();
+        match error {
+            PeopleError::InvalidId(_) => Problem::rule("", detail),
+            PeopleError::Forgotten(id) => {
+                Problem::named("person-forgotten", ProblemKind::REFUSED, detail).with("id", id)
+            }
+            PeopleError::NoKey(_) | PeopleError::Invalid(_) => Problem::bug(detail),
+            PeopleError::Unavailable(_) => Problem::new(ProblemKind::NO_QUORUM, detail).with("partition", PEOPLE_TOPIC),
+            PeopleError::Command(error) => Problem::of_command(&error, PEOPLE_TOPIC),
         }
     }
 }

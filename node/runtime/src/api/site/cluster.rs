@@ -79,7 +79,7 @@ fn report_before_open(shared: &Shared) -> ClusterReport {
     let mut status = node_status(shared);
     status.nodes.retain(|node| node.id == status.node);
 
-    let report = NodeReport { status: Some(status), diagnostics: None };
+    let report = NodeReport { status: Some(status), ..NodeReport::default() };
     ClusterReport::from_reports(vec![report], unix_micros(SystemTime::now()))
 }
 
@@ -92,7 +92,7 @@ pub(super) async fn cluster_status(call: &Call) -> Result<ClusterStatus, Problem
 }
 
 /// The reports of the nodes that answer. They are ordered by id, so that all nodes give the same result.
-async fn collect(shared: &Shared, log: &Log, request: ReportCall) -> Vec<NodeReport> {
+pub(super) async fn collect(shared: &Shared, log: &Log, request: ReportCall) -> Vec<NodeReport> {
     let others = Vec::from_iter(log.nodes().into_iter().map(|node| node.id).filter(|node| *node != log.node()));
     let asked = Vec::from_iter(others.into_iter().map(|node| ask(log, node, request)));
     let (own, answers) = join(Box::pin(own_report(shared, request)), join_all(asked)).await;
@@ -122,11 +122,12 @@ pub(crate) fn serve_reports(shared: &Shared) {
 }
 
 async fn own_report(shared: &Shared, request: ReportCall) -> NodeReport {
-    let mut report = NodeReport { status: Some(node_status(shared)), diagnostics: None };
+    let mut report = NodeReport { status: Some(node_status(shared)), ..NodeReport::default() };
     if let (Some(log), Some(since)) = (shared.opened(), request.elections_since) {
         let services = shared.services();
         let uptime = shared.life().uptime();
         report.diagnostics = Some(shared.monitor().observations.diagnose(log, &services, uptime, since).await);
+        report.erased_key_offsets = log.erased_key_offsets();
     }
     report
 }

@@ -4,9 +4,11 @@
 //!   and leaders.
 //! - `topics` lists, creates and deletes topics, and resets a cursor. `records` appends, reads and commits. `search`
 //!   finds records in all partitions.
+//! - `people` forgets a person, and shows where their key may still be.
 //! - `newcomer` answers while a node waits until a running cluster admits it.
 mod cluster;
 mod newcomer;
+mod people;
 mod probes;
 mod records;
 mod search;
@@ -44,6 +46,8 @@ pub(crate) struct Site {
     pub(crate) values: Extensions,
     pub(crate) key_lookups: BTreeMap<&'static str, KeyLookup>,
     pub(crate) gauges: Vec<MakeGauges>,
+    /// The program stores the keys of people.
+    pub(crate) has_people: bool,
     /// Version of the program. `None`: the version of this crate.
     pub(crate) version: Option<&'static str>,
 }
@@ -91,7 +95,8 @@ impl Site {
             .merge(records::routes())
             .merge(search::routes())
             .merge(streams::routes())
-            .merge(operations::routes());
+            .merge(operations::routes())
+            .merge(if self.has_people { people::routes() } else { Routes::new() });
         of_node.built_in().merge(self.routes.clone())
     }
 

@@ -25,7 +25,8 @@ use crate::{
     service::{Decoder, Job},
 };
 use corduroy_log::{
-    CallError as NodeCallError, LeaderSearch, Leadership, Log, LogError, NodeId, PartitionId, Round, begin_round,
+    CallError as NodeCallError, LeaderSearch, Leadership, Log, LogError, NodeId, PEOPLE_TOPIC, PartitionId, Round,
+    begin_round,
 };
 use corduroy_proto::runtime::{self as pb, service_answer::Outcome, service_call};
 use futures::{FutureExt as _, future::BoxFuture};
@@ -85,11 +86,12 @@ impl Services {
         self.registry.names()
     }
 
-    /// Names of the services that have started in the cluster, sorted. It includes those that other programs run.
+    /// Names of the services that have started in the cluster, sorted. It includes those that other programs run, and leaves out the
+    /// keys of people, which no tool for operators may show.
     pub(crate) fn started(&self) -> Vec<String> {
         let Ok(log) = self.log() else { return Vec::new() };
         let has_code = |name: &String| self.registry.host(name).is_some() || log.has_service(name);
-        log.topics().into_iter().map(|topic| topic.name).filter(has_code).collect()
+        log.topics().into_iter().map(|topic| topic.name).filter(|name| name != PEOPLE_TOPIC).filter(has_code).collect()
     }
 
     /// The decoder for the messages in a topic. It decodes nothing unless the topic belongs to a service of this build.

@@ -6,7 +6,7 @@ use crate::{
 };
 use bytes::Bytes;
 use corduroy_log::{
-    Consistency, LeaderSearch, LogError, Timestamp,
+    Consistency, LeaderSearch, LogError, Timestamp, check_not_people,
     world::{self, Instant},
 };
 use corduroy_proto::{
@@ -144,6 +144,18 @@ impl Services {
     /// As [`Services::get`].
     #[doc(hidden)]
     pub async fn query(
+        &self,
+        service: &str,
+        partition: u32,
+        what: query_call::What,
+        consistency: Consistency,
+    ) -> Result<QueryResult<pb::QueryAnswer>, LogError> {
+        check_not_people(service, "read")?;
+        self.query_unchecked(service, partition, what, consistency).await
+    }
+
+    /// As [`Services::query`], also for the keys of people.
+    pub(crate) async fn query_unchecked(
         &self,
         service: &str,
         partition: u32,

@@ -18,8 +18,8 @@ use crate::service::{
 };
 use bytes::Bytes;
 use corduroy_log::{
-    CommittedEntry, ContentError, Deployment, LogError, Machine, MachineImage, ScratchTables, ServiceFault, Table,
-    TableImage, decode_exact, view::IndexedState, world::panic_message,
+    CommittedEntry, ContentError, Deployment, LogError, Machine, MachineImage, PEOPLE_TOPIC, ScratchTables,
+    ServiceFault, Table, TableImage, decode_exact, view::IndexedState, world::panic_message,
 };
 use corduroy_proto::runtime::{self as pb, service_answer, step::Cause};
 use prost::Message;
@@ -472,6 +472,10 @@ impl<M: Send + 'static> Machine for ReplicaMachine<M> {
         MachineImage { rest: Box::new(rest), table }
     }
 
+    fn erase_replaced_rows(&mut self, below: u64) {
+        self.replica.lock().state.erase_replaced_rows(below);
+    }
+
     fn table_written(&mut self, freeze: u64, table: Table) -> Box<dyn Send> {
         let Inner { state, commands, .. } = &mut *self.replica.lock();
         Box::new((commands.table_written(freeze, table.clone()), state.table_written(freeze, table)))
@@ -508,7 +512,8 @@ impl<M: Send + 'static> Machine for ReplicaMachine<M> {
     }
 
     fn needs_entries_up_to(&self, index: u64) -> bool {
-        self.replica.lock().commands.has_answer_up_to(index)
+        // No answer may keep the key of a forgotten person on the disk. Repeating a command of that service does no harm.
+        self.replica.service.info().name != PEOPLE_TOPIC && self.replica.lock().commands.has_answer_up_to(index)
     }
 
     fn needs_entries_for(&self) -> Option<Duration> {

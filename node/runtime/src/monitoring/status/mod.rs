@@ -231,7 +231,7 @@ impl ClusterReport {
     /// The cluster according to the reports that a node has collected from its peers. `now`: in microseconds since 1970.
     pub(crate) fn from_reports(reports: Vec<NodeReport>, now: u64) -> Self {
         let mut answers = Answers::default();
-        for NodeReport { status, diagnostics } in reports {
+        for NodeReport { status, diagnostics, .. } in reports {
             let Some(status) = status else { continue };
             match diagnostics {
                 Some(diagnostics) => answers.diagnostics.push(diagnostics),

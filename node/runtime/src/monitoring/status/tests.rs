@@ -328,6 +328,7 @@ fn reports_of_peers_give_the_same_health_as_the_admin_ports() {
         let report_of = |status: &NodeStatusResponse| NodeReport {
             status: Some(status.clone()),
             diagnostics: reports.0.diagnostics.iter().find(|seen| seen.node == status.node).cloned(),
+            ..NodeReport::default()
         };
 
         let collected = ClusterReport::from_reports(reports.0.statuses.iter().map(report_of).collect(), NOW);

@@ -171,7 +171,7 @@ impl Principal {
 
     /// Whether the principal has a right.
     pub fn may(&self, right: Right<'_>) -> bool {
-        right == Right::Cursor(&self.name) || self.rules.allow(right)
+        !right.is_of_nobody() && (right == Right::Cursor(&self.name) || self.rules.allow(right))
     }
 
     /// Refuses a request that needs a right which the principal does not have.
@@ -181,6 +181,10 @@ impl Principal {
     pub fn require(&self, right: Right<'_>) -> Result<(), AccessDenied> {
         if self.may(right) {
             return Ok(());
+        }
+        if right.is_of_nobody() {
+            let text = format!("nobody may {right}: it has the keys of personal data");
+            return Err(AccessDenied { text, rule: Some("a right that nobody has".into()), is_revoked: false });
         }
 
         let name = &self.name;

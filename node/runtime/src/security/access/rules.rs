@@ -1,6 +1,6 @@
 //! Rights, rules and roles. A right is what a request needs. A rule, such as `read:orders`, gives rights to a principal (a named
 //! client). A role is a short name for several rules. This module does no I/O.
-use corduroy_log::{LogError, TOPIC_NAME_BYTES, check_cursor_name, check_topic_name};
+use corduroy_log::{LogError, PEOPLE_TOPIC, TOPIC_NAME_BYTES, check_cursor_name, check_topic_name};
 use std::{collections::BTreeSet, fmt};
 
 /// Bytes of an invalid rule that an error quotes. Texts in requests can have megabytes.
@@ -19,7 +19,7 @@ pub enum Right<'a> {
     /// Read metrics, errors, and the status of nodes.
     Metrics,
     /// Read this topic, or query this service. Topics of the nodes, whose names begin with `_`,
-    /// need [`Right::Admin`].
+    /// need [`Right::Admin`]. Nobody may read `_people`.
     Read(&'a str),
     /// Append to this topic, or send commands to this service.
     Write(&'a str),
@@ -61,6 +61,11 @@ impl<'a> Right<'a> {
     /// Whether only operators and administrators have this right.
     pub(crate) fn is_of_operators(&self) -> bool {
         matches!(self, Right::Operate | Right::Admin)
+    }
+
+    /// Whether no principal has this right, not even an administrator or the sender of a request to a public route.
+    pub(super) fn is_of_nobody(&self) -> bool {
+        matches!(self, Right::Read(PEOPLE_TOPIC) | Right::Write(PEOPLE_TOPIC))
     }
 
     /// The rule that gives this right, and no more than necessary.
