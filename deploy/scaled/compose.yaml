@@ -36,7 +36,7 @@ services:
     <<: *node
     environment:
       <<: *settings
-      CORDUROY_SERVICES: payment,account,voucher
+      CORDUROY_SERVICES: payment,account,voucher,_people
   stock:
     <<: *node
     environment:

@@ -104,6 +104,7 @@ impl Plugin for Shop {
             self.configure.into_iter().for_each(|configure| configure(&mut config));
             with_services(node, &config)
         })
+        .people()
         .command(SHOP, "demo", demo::run)
         .command(SHOP, "order", Requests::<order::command::Command>::run)
         .command(SHOP, "payment", Requests::<payment::command::Command>::run)
@@ -131,6 +132,7 @@ pub fn with_services(node: Builder, config: &ShopConfig) -> Builder {
         .service_with(Activity::new(settings.clone()), config.activity_partitions)
         .service_with(Account, config.account_partitions)
         .service_with(Campaign, config.campaign_partitions)
+        .people()
         .http(routes::routes(config))
         .pages(pages::pages())
         .problems(problems::KINDS)

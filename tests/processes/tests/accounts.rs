@@ -141,7 +141,28 @@ async fn account_read_with_session_token_sees_own_writes() {
     assert_eq!(back[..4], first_steps);
     assert_eq!(back[4..], ["INVENTORY_UPDATE_ERROR", "PAYMENT_CHARGE_ROLLBACK", "ORDER_CONFIRMATION_ROLLBACK"]);
 
+    contact_is_gone_once_its_customer_is_forgotten(&cluster, &callers, &user, profile).await;
     seeded_customers_have_their_credit(&callers).await;
+}
+
+async fn contact_is_gone_once_its_customer_is_forgotten(
+    cluster: &Cluster,
+    callers: &HttpClient,
+    user: &str,
+    mut profile: Value,
+) {
+    let path = format!("/accounts/{user}/profile");
+    assert_eq!(callers.get(2, &path).await.body, profile);
+    let history = String::from_utf8(cluster.run(&format!("inspect account/{user}")).stdout).unwrap();
+    assert!(history.contains("sealed1:") && !history.contains("ada@example.com"), "{history}");
+
+    let forgotten = cluster.run(&format!("people forget {user} --yes"));
+    assert!(forgotten.status.success(), "{forgotten:?}");
+    profile["contact"] = Value::Null;
+    assert_eq!(callers.get(2, &path).await.body, profile);
+
+    let refused = callers.ask(1, "PUT", &path, &[], Some(&json!({ "contact": "ada@example.com" }))).await.unwrap();
+    assert_eq!(refused.problem(), "person-forgotten", "{refused:?}");
 }
 
 /// Notification subjects of a customer's events that belong to an order.

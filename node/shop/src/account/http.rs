@@ -1,5 +1,5 @@
 //! HTTP routes of customer accounts and their events.
-use super::rules::Account;
+use super::rules::{Account, check_length};
 use crate::{
     dates, ids, money,
     order::rules::{StatusNames, order_ref},
@@ -35,16 +35,21 @@ pub(crate) fn routes() -> Routes {
             "one page of the list; Corduroy-First has the first available sequence number",
         )
         .refuses(&["unknown-user"]);
+    let show_profile = get(show_profile)
+        .summary("Get a customer's name and contact")
+        .json::<ProfileJson>(StatusCode::OK, "the profile; the contact of a forgotten customer is null")
+        .refuses(&["unknown-user"]);
     let set_profile = put(set_profile)
         .summary("Set a customer's name and contact")
         .body::<Profile>()
         .example(r#"{"displayName":"Ada","contact":"ada@example.com"}"#)
         .json::<ProfileJson>(StatusCode::OK, "the updated profile")
-        .refuses(&["unknown-user", "rule-violated"]);
+        .refuses(&["unknown-user", "rule-violated", "refused"]);
 
     Routes::new()
         .route("/accounts/{customer}", show)
         .route("/accounts/{customer}/events", events)
+        .route("/accounts/{customer}/profile", show_profile)
         .needs(Right::Read("account"))
         .route("/accounts/{customer}/profile", set_profile.needs(Right::Write("account")))
 }
@@ -189,14 +194,35 @@ async fn events(accounts: Caller<Account>, Path(customer): Path<String>, paging:
     Ok(([(FIRST, first)], paging.respond(events, next)).into_response())
 }
 
+async fn show_profile(
+    accounts: Caller<Account>,
+    people: People,
+    Path(customer): Path<String>,
+) -> Result<Json<ProfileJson>, Problem> {
+    let pb::Profile { display_name, contact } = account(&accounts, &customer).await?.profile.unwrap_or_default();
+    let contact = match contact.as_deref().map(str::parse::<Sealed<String>>) {
+        Some(Ok(sealed)) => people.open(&sealed).await?,
+        // Earlier builds have stored contacts in plain text.
+        Some(Err(_)) | None => contact,
+    };
+    Ok(Json(ProfileJson { customer_id: customer, display_name, contact }))
+}
+
 async fn set_profile(
     accounts: Caller<Account>,
+    people: People,
     Path(customer): Path<String>,
     Json(Profile { display_name, contact }): Json<Profile>,
 ) -> Result<Json<ProfileJson>, Problem> {
-    let command = pb::Command { command: Some(Command::SetProfile(pb::Profile { display_name, contact })) };
-    let reply = accounts.send(ids::id("customer", &customer)?, &command).await?;
+    check_length("contact", contact.as_deref())?;
+    let mut profile = pb::Profile { display_name: display_name.clone(), contact: None };
+    if let Some(contact) = &contact {
+        // Only a customer that exists gets a key.
+        account(&accounts.unrestricted(), &customer).await?;
+        profile.contact = Some(people.seal(&customer, contact).await?.to_string());
+    }
 
-    let pb::Profile { display_name, contact } = reply.profile.unwrap_or_default();
+    let command = pb::Command { command: Some(Command::SetProfile(profile)) };
+    accounts.send(ids::id("customer", &customer)?, &command).await?;
     Ok(Json(ProfileJson { customer_id: customer, display_name, contact }))
 }

@@ -23,7 +23,10 @@ mod sources;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 
-use corduroy::service::{At, Contract as _, Decide, Head, Input, Origin, Refusal, Service, Sources, contract};
+use corduroy::{
+    Sealed,
+    service::{At, Contract as _, Decide, Head, Input, Origin, Refusal, Service, Sources, contract},
+};
 use corduroy_shop_proto::account::{self as pb, command::Command, event::Event, seed::What};
 pub use evolve::{MAX_EVENTS, MAX_ORDERS};
 
@@ -130,6 +133,14 @@ fn seed(seed: &pb::Seed, cx: &mut Decide<'_, Account>) {
     cx.emit_for(SEED, pb::Event { event: Some(Event::Seeded(seed)) });
 }
 
+/// Refuses a display name or a contact that is too long. The rules cannot read a contact, so its handler calls this.
+pub(crate) fn check_length(path: &str, text: Option<&str>) -> Result<(), Refusal> {
+    if text.is_some_and(|text| text.chars().count() > MAX_TEXT) {
+        return Err(Refusal::rule(path, format!("expected at most {MAX_TEXT} characters")));
+    }
+    Ok(())
+}
+
 fn set_profile(
     head: &Head<'_, Account>,
     customer: &str,
@@ -141,11 +152,11 @@ fn set_profile(
         cx.fault("only a client can set a profile");
         return Ok(());
     }
-    for (path, text) in [("displayName", &profile.display_name), ("contact", &profile.contact)] {
-        if text.as_ref().is_some_and(|text| text.chars().count() > MAX_TEXT) {
-            let reason = format!("expected at most {MAX_TEXT} characters");
-            return Err(Refusal::rule(path, reason));
-        }
+    check_length("displayName", profile.display_name.as_deref())?;
+    // A contact that is not sealed for this customer would stay readable after they are forgotten.
+    let is_sealed = |text: &String| text.parse::<Sealed<String>>().is_ok_and(|sealed| sealed.person() == customer);
+    if !profile.contact.iter().all(is_sealed) {
+        return Err(Refusal::rule("contact", "expected a value that is sealed for this customer"));
     }
 
     let unknown = || Refusal::new("unknown-user", format!("customer {customer} has no events")).text("id", customer);

@@ -5,7 +5,7 @@ mod seeded;
 mod world;
 
 use super::*;
-use corduroy::testing::{Rules, Then};
+use corduroy::testing::{Rules, Then, sealed};
 use corduroy_shop_proto::{
     order::{self, Kind, Status},
     payment, voucher,
@@ -201,7 +201,8 @@ fn sequence_numbers_are_counted_per_customer() {
 }
 
 fn profile(name: Option<&str>, contact: Option<&str>) -> pb::Profile {
-    pb::Profile { display_name: name.map(Into::into), contact: contact.map(Into::into) }
+    let contact = contact.map(|contact| sealed("ann", &contact.to_owned()).to_string());
+    pb::Profile { display_name: name.map(Into::into), contact }
 }
 
 fn set(profile: &pb::Profile) -> pb::Command {
@@ -230,6 +231,16 @@ fn profile_is_replaced_and_emits_an_event_only_if_changed() {
         Some("rule-violated")
     );
     assert!(rules.when("ann", &set(&profile(Some(&"\u{e4}".repeat(500)), None))).reply().is_some());
+}
+
+#[test]
+fn contact_that_is_not_sealed_for_its_customer_is_refused() {
+    let mut rules = Rules::new(Account);
+    send_order(&mut rules, placed("ann", "o"));
+    for contact in ["ann@example.com".to_owned(), sealed("bob", &"ann@example.com".to_owned()).to_string()] {
+        let then = rules.when("ann", &set(&pb::Profile { display_name: None, contact: Some(contact) }));
+        assert!(then.refusal().is_some_and(|refusal| refusal.detail().contains("sealed")), "{then:?}");
+    }
 }
 
 #[test]
