@@ -29,6 +29,7 @@ mod members;
 mod monitoring;
 mod notifications;
 mod overload;
+mod people;
 mod power_cut;
 mod random_requests;
 mod records;

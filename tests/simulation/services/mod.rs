@@ -8,6 +8,7 @@ mod engine;
 mod large_aggregates;
 mod log_time;
 mod operators;
+mod people;
 mod projections;
 mod rehearsals;
 mod retention;

@@ -1,11 +1,13 @@
 //! State that does not fit into memory is kept in table files. It survives kills and power cuts, and a corrupt table is
-//! replaced from the log.
-use corduroy_log::{Consistency, Halt, world::Disk};
+//! replaced from the log. With a retention by time, replaced state leaves the tables.
+use corduroy_log::{Config, Consistency, Halt, Log, Retention, world::Disk};
 use corduroy_runtime::{
     calls::Services,
+    config::{ServiceConfig, StateLimits},
     service::{At, Decide, Head, Input, Refusal, Service, contract, protobuf},
     testing::{ServiceSim, SimServices},
 };
+use corduroy_tests::forensics::Files;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -49,7 +51,7 @@ impl Service for Notes {
 type Model = BTreeMap<String, String>;
 
 async fn notes(sim: &ServiceSim) -> SimServices {
-    let checkpoints = |config: &mut corduroy_log::Config| config.timing.checkpoint_interval = SECOND;
+    let checkpoints = |config: &mut Config| config.timing.checkpoint_interval = SECOND;
     sim.cluster_with(3, |node| node.service(Notes), checkpoints).await
 }
 
@@ -176,4 +178,58 @@ fn corrupt_state_table_halts_node_and_is_replaced_from_log() {
         notes.ready().await;
         compare(&notes, &model).await;
     });
+}
+
+/// The changes are far too few for a new table, and the service is idle afterwards.
+#[test]
+fn replaced_and_deleted_state_leaves_all_files_with_a_retention_by_time() {
+    const SECRETS: [&str; 2] = ["the text that is replaced", "the text that is deleted"];
+    for seed in 5..8 {
+        ServiceSim::seed(seed).run(async |sim| {
+            let keep = StateLimits {
+                changed_bytes: 1 << 10,
+                client_keys: 5 * SECOND,
+                gateway_keys: 5 * SECOND,
+                ..StateLimits::default()
+            };
+            let config = ServiceConfig { keep, ..ServiceConfig::default() };
+            let checkpoints = |config: &mut Config| config.timing.checkpoint_interval = SECOND;
+            let notes = sim.cluster_with(3, move |node| node.service(Notes).config(config.clone()), checkpoints).await;
+            let files_with_secrets = || {
+                let files = (1..=3).map(|node| Files::of_simulated_node(sim.world(), node));
+                Vec::from_iter(
+                    files.flat_map(|files| SECRETS.map(|secret| files.containing(secret.as_bytes()))).flatten(),
+                )
+            };
+
+            let mut model = Model::new();
+            set(&notes, &mut model, "replaced", Some(SECRETS[0].into())).await;
+            set(&notes, &mut model, "deleted", Some(SECRETS[1].into())).await;
+            change(&notes, &mut model, 0).await;
+            sim.sleep(CHECKPOINT).await;
+            let tables = files_with_secrets().into_iter().filter(|name| name.ends_with(".rows"));
+            assert!(tables.count() >= 6, "each node has both texts in a table");
+
+            let retention = Retention { age: Some(10 * SECOND), bytes: None };
+            notes
+                .logs()
+                .on(1, async move |log: Log| log.set_retention("notes", retention).await)
+                .await
+                .unwrap()
+                .unwrap();
+            sim.sleep(seed as u32 % 3 * CHECKPOINT).await;
+            set(&notes, &mut model, "replaced", Some("new".into())).await;
+            set(&notes, &mut model, "deleted", None).await;
+            if seed == 7 {
+                notes.restart(2).await;
+            }
+
+            let deadline = sim.world().elapsed() + 11 * SECOND + Duration::from_mins(10);
+            while !files_with_secrets().is_empty() {
+                assert!(sim.world().elapsed() < deadline, "seed {seed}: {:?}", files_with_secrets());
+                sim.sleep(20 * SECOND).await;
+            }
+            compare(&notes, &model).await;
+        });
+    }
 }
