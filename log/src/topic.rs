@@ -3,9 +3,6 @@ use crate::{error::LogError, id::NodeId};
 use corduroy_proto::{Retention, Timestamp};
 use std::time::Duration;
 
-/// The topic with the keys of people.
-pub const PEOPLE_TOPIC: &str = "_people";
-
 /// A topic, with its settings and the nodes that have its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {

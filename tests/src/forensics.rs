@@ -7,7 +7,10 @@ use base64::{
 };
 use corduroy_log::{NodeId, testing::Sim};
 use memchr::memmem;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use ring::{
+    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey},
+    hkdf::{HKDF_SHA256, Salt},
+};
 use std::{collections::BTreeMap, fs, path::Path};
 
 /// How protobuf begins field 1 with 32 bytes. Events and states have the key there.
@@ -53,6 +56,18 @@ impl Files {
         files
     }
 
+    /// Decrypts the objects of a backup, whose paths are their names. It follows "Backups" in the same document.
+    #[must_use]
+    pub fn decrypted(self, secret: &[u8; 32]) -> Self {
+        let objects = self.0.into_iter().filter(|(name, _)| !name.ends_with("/probe") && !name.ends_with(".tmp"));
+        let decrypt = |(name, object): (String, Vec<u8>)| {
+            let content =
+                decrypt_object(secret, &name, object).unwrap_or_else(|| panic!("{name} is not as documented"));
+            (name, content)
+        };
+        Files(objects.map(decrypt).collect())
+    }
+
     /// The paths of the files that have these bytes: as they are, in hexadecimal, in base64, or as a list of numbers.
     pub fn containing(&self, secret: &[u8]) -> Vec<String> {
         let encodings = encodings(secret);
@@ -77,6 +92,15 @@ fn decrypt(key: &Key, sealed: &str) -> Option<Vec<u8>> {
     let key = blake3::derive_key("corduroy 2027-01-02 sealed value: cipher key", key);
     let key = LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &key).ok()?);
     Some(key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(person), rest).ok()?.to_vec())
+}
+
+fn decrypt_object(secret: &[u8; 32], name: &str, mut object: Vec<u8>) -> Option<Vec<u8>> {
+    let (header, rest) = object.split_at_mut_checked(61)?;
+    let extracted = Salt::new(HKDF_SHA256, &header[25..57]).extract(secret);
+    let key = LessSafeKey::new(extracted.expand(&[b"corduroy backup object"], &CHACHA20_POLY1305).ok()?.into());
+
+    let associated = Aad::from([&*header, name.as_bytes()].concat());
+    Some(key.open_in_place(Nonce::assume_unique_for_key([0; 12]), associated, rest).ok()?.to_vec())
 }
 
 fn encodings(secret: &[u8]) -> Vec<Vec<u8>> {

@@ -3,10 +3,13 @@
 //!
 //! `tests/simulation/services/people.rs` has the deadlines with default times.
 use crate::{
-    harness::{AssertNode as _, Cluster, HttpResponse, NodeProcess, TEST_TIMEOUT, free_ports, isolated_command},
+    harness::{
+        AssertNode as _, Cluster, HttpResponse, NodeProcess, TEST_TIMEOUT, free_ports, isolated_command, restore,
+    },
     webhooks::{PARTNER, receiver::Receiver},
 };
 use corduroy::cli::{HttpClient, HttpRequest};
+use corduroy_log::backup::BackupKey;
 use corduroy_tests::forensics::{Files, Key};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
@@ -139,6 +142,21 @@ impl Club {
         self.cluster.wait_until(&format!("the verdicts {expected}"), verdicts).await
     }
 
+    /// Waits until the backup has all that was done so far. Returns a time for `--at`.
+    async fn wait_for_restore_point(&self) -> String {
+        let as_of = || {
+            serde_json::from_slice::<Value>(&self.cluster.run("backups --format json").stdout).unwrap()["continuous"]["asOf"].clone()
+        };
+
+        // The next point may have begun already.
+        for _ in 0..3 {
+            let before = as_of();
+            let is_new = async || (as_of() != before).then_some(()).ok_or(before.to_string());
+            self.cluster.wait_until("a new restore point", is_new).await;
+        }
+        as_of().as_str().unwrap().to_owned()
+    }
+
     /// Asserts that exactly these of the named members are forgotten, and that the others can be opened.
     async fn assert_forgotten(&self, forgotten: &[&str]) {
         for id in ["ada", "bob", "other-0"] {
@@ -267,24 +285,90 @@ fn forgetting_needs_an_administrator_and_is_audited(club: &Club) {
     assert!(audit.contains("/people/ada/forget"), "{audit}");
 }
 
-/// Each step is a function, so that steps with a backup can go between them.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "runs in .ci/nightly"]
 async fn key_of_a_forgotten_person_leaves_all_files() {
-    let mut club = Club::start("").await;
+    let vault = Vault::new();
+    let mut club = Club::start(&vault.settings()).await;
     let [ada, bob] = fill_tables(&club).await;
+    let before = club.wait_for_restore_point().await;
+    assert_ne!(vault.decrypted().containing(&ada.key), [""; 0]);
 
     forget_while_a_node_is_stopped(&mut club, &ada).await;
     club.assert_forgotten(&["ada"]).await;
 
-    replace_a_node_and_forget(&mut club, &bob).await;
+    replace_a_node_and_forget(&mut club, &bob, &vault).await;
     club.assert_forgotten(&["ada", "bob"]).await;
 
+    let is_gone = async || {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        let output = club.cluster.run("people show bob");
+        output.status.success().then_some(()).ok_or(format!("{output:?}"))
+    };
+    club.cluster.wait_until("the key has left the backup", is_gone).await;
+
     club.cluster.shut_down();
-    let files = club.all_files();
-    for secret in [&ada.key[..], &bob.key, MARKER.as_bytes()] {
-        assert_eq!(files.containing(secret), [""; 0]);
+    for files in [club.all_files(), vault.decrypted()] {
+        for secret in [&ada.key[..], &bob.key, MARKER.as_bytes()] {
+            assert_eq!(files.containing(secret), [""; 0]);
+        }
     }
+
+    restore_to_before_both(club, &vault, &before).await;
+}
+
+/// The directory of a continuous backup, and its key file.
+struct Vault(tempfile::TempDir);
+
+impl Vault {
+    const SECRET: [u8; 32] = [7; 32];
+    /// A full backup every 45 seconds.
+    const KEEP: &str = "90s";
+
+    fn new() -> Self {
+        let vault = Vault(tempfile::tempdir().unwrap());
+        BackupKey::from_secret(Vault::SECRET).save(vault.path("key").as_ref(), false).unwrap();
+        vault
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.0.path().join(name).display().to_string()
+    }
+
+    fn values(&self) -> [(&'static str, String); 4] {
+        [("to", self.path("objects")), ("key", self.path("key")), ("every", "1s".into()), ("keep", Vault::KEEP.into())]
+    }
+
+    fn settings(&self) -> String {
+        format!("[backup]\n{}", self.values().map(|(key, value)| format!("{key} = {value:?}\n")).concat())
+    }
+
+    fn decrypted(&self) -> Files {
+        let root = self.path("objects/");
+        let files = Files::of_directory(root.as_ref()).0.into_iter();
+        Files(files.map(|(path, object)| (path[root.len()..].to_owned(), object)).collect()).decrypted(&Vault::SECRET)
+    }
+}
+
+async fn restore_to_before_both(old: Club, vault: &Vault, at: &str) {
+    let source = format!("{} --backup-key {} --at {at}", vault.path("objects"), vault.path("key"));
+    old.run(0, &format!("rehearse {source}"));
+
+    let mut cluster = Cluster::of_program(CLUB, &[None], "");
+    let data = cluster.dir().join("restored");
+    let restored = restore(0, &Vec::from_iter(source.split(' ').chain(["--format", "json"])), &data);
+    let restored: Value = serde_json::from_str(restored.lines().next().unwrap()).unwrap();
+
+    let mut flags = cluster.join_flags(cluster.nodes[0].ports);
+    flags.retain(|flag| !flag.starts_with("--services"));
+    flags.push(format!("--cluster-id={}", restored["cluster"].as_str().unwrap()));
+    let node = cluster.node(1);
+    (node.data, node.join) = (data, Some(flags));
+    node.start();
+    node.wait_ready();
+
+    let http = cluster.http_client().unwrap();
+    Club { cluster, http, ..old }.assert_forgotten(&["ada", "bob"]).await;
 }
 
 /// Adds members until each node has the keys of Ada and Bob in a table.
@@ -321,7 +405,7 @@ async fn forget_while_a_node_is_stopped(club: &mut Club, member: &Member) {
     assert_eq!(club.all_files().containing(&member.key), [""; 0]);
 }
 
-async fn replace_a_node_and_forget(club: &mut Club, member: &Member) {
+async fn replace_a_node_and_forget(club: &mut Club, member: &Member, vault: &Vault) {
     let mut node = NodeProcess::new(4, free_ports(), club.cluster.dir());
     let first = &club.cluster.nodes[0];
     (node.program, node.cluster_key) = (first.program.clone(), first.cluster_key.clone());
@@ -341,6 +425,8 @@ async fn replace_a_node_and_forget(club: &mut Club, member: &Member) {
         .chain([("CORDUROY_LIMITS_RECORD", "64KiB"), ("CORDUROY_LIMITS_BATCH", "256KiB")])
         .map(|(name, value)| (name.into(), value.into())),
     );
+    node.environment
+        .extend(vault.values().map(|(key, value)| (format!("CORDUROY_BACKUP_{}", key.to_uppercase()), value)));
     club.cluster.nodes.push(node);
     club.cluster.start_all();
 

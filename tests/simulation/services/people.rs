@@ -1,6 +1,8 @@
 //! Sealed personal data in virtual time: who can open it, and when the key of a forgotten person leaves the files.
 use corduroy_log::{
-    Config, Consistency, Log, NodeId, Offset, PEOPLE_TOPIC, Retention, backup::RestoreSource, testing::SimCluster,
+    Config, Consistency, Log, NodeId, Offset, PEOPLE_TOPIC, Retention, Timestamp,
+    backup::{BackupKey, Location, PointQuery, Repository, RestoreSource},
+    testing::{SimCluster, SimStore},
 };
 use corduroy_runtime::{
     Node, Registry,
@@ -426,5 +428,64 @@ fn held_cluster_opens_values_and_keeps_erasures() {
         let node = held.logs().running()[0];
         assert_eq!(open(&held, node, &ada).await, Ok(Some(ADDRESS.into())));
         assert_eq!(open(&held, node, &bob).await, Ok(None));
+    });
+}
+
+/// Restores a point, and starts its node.
+async fn restore_at(old: &SimServices, machine: NodeId, repository: &Repository, at: Timestamp) -> SimServices {
+    let source = RestoreSource::Backup(PointQuery { at: Some(at), ..repository.clone().into() });
+    old.start_restored(old.logs().restore(machine, source, &[]).await.unwrap().cluster).await
+}
+
+#[test]
+fn no_restore_brings_a_person_back_and_the_key_leaves_the_bucket() {
+    const SECRET: [u8; 32] = [7; 32];
+
+    ServiceSim::seed(20).run(async |sim| {
+        let store = SimStore::default();
+        let repository =
+            Repository { location: Location::Store(Arc::new(store.clone())), key: BackupKey::from_secret(SECRET) };
+        let bucket = || {
+            Files(store.objects().into_iter().map(|(name, object)| (name, object.into())).collect()).decrypted(&SECRET)
+        };
+        let old = start(sim).await;
+        let backup = old.logs().back_up_continuously(repository.clone(), SECOND, 4 * MINUTE);
+
+        let mut sealed = Vec::new();
+        for person in ["ada", "bob", "cy", "di"] {
+            sealed.push(seal(&old, 1, person).await.unwrap());
+        }
+        sim.sleep(5 * SECOND).await;
+        let before = sim.world().env(1).clock.now();
+        let (key, _) =
+            bucket().find_key(serde_json::json!(sealed[0]).as_str().unwrap()).expect("the bucket has the key");
+
+        // The keys of the newest point name a node that the cluster map of the old point lacks.
+        forget(&old, 1, "ada").await;
+        old.join(4).await.unwrap();
+        old.logs().on(1, async |log: Log| log.remove_node(3).await).await.unwrap().unwrap();
+        sim.sleep(3 * MINUTE).await;
+        assert_eq!(bucket().containing(&key), [""; 0]);
+        assert!(backup.copier().unwrap().1.last.unwrap().key_starts.iter().any(|start| *start > 0));
+
+        forget(&old, 1, "bob").await;
+        sim.sleep(2 * SECOND).await;
+        old.logs().running().into_iter().for_each(|node| old.kill(node));
+
+        let opens = async |cluster: &SimServices, node| {
+            let all = sealed.clone();
+            let opened = on(cluster, node, async move |people| people.open_all(&all).await).await;
+            Vec::from_iter(opened.unwrap().iter().map(Option::is_some))
+        };
+        let second = restore_at(&old, 10, &repository, before).await;
+        assert_eq!(opens(&second, 10).await, [false, false, true, true]);
+
+        // A person whom the restored cluster forgets does not come back with the backup of the old one.
+        second.logs().resume_cluster().await;
+        let _backup = second.logs().back_up_continuously(repository.clone(), SECOND, 4 * MINUTE);
+        forget(&second, 10, "cy").await;
+        sim.sleep(5 * SECOND).await;
+        second.kill(10);
+        assert_eq!(opens(&restore_at(&second, 11, &repository, before).await, 11).await, [false, false, false, true]);
     });
 }

@@ -5,7 +5,7 @@
 //! **Invariant**: a key counts as gone only where a node or a backup shows that. Missing information never does.
 use super::status::Diagnostics;
 use crate::engine::people::key_store::Erasure;
-use corduroy_log::{NodeId, Offset, Timestamp};
+use corduroy_log::{NodeId, Offset, PEOPLE_TOPIC, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
@@ -92,23 +92,36 @@ pub(crate) struct BackupFacts {
     pub key_starts: Vec<Offset>,
 }
 
+impl BackupFacts {
+    fn unknown(destination: &str, is_continuous: bool) -> Self {
+        BackupFacts { destination: destination.into(), is_continuous, as_of: Timestamp(0), key_starts: Vec::new() }
+    }
+}
+
 /// The facts of each backup destination that the nodes know of.
 pub(crate) fn backup_facts(diagnostics: &Diagnostics) -> Vec<BackupFacts> {
-    let mut newest = BTreeMap::<&str, Timestamp>::new();
-    for run in &diagnostics.backups {
+    let mut facts = BTreeMap::<&str, BackupFacts>::new();
+    for run in diagnostics.backups.iter().rev() {
         // A run that has not completed may have copied keys, but promises nothing.
-        let began = parse_time(&run.at).filter(|_| run.state == "complete").unwrap_or_default();
-        let as_of = newest.entry(&run.destination).or_default();
-        *as_of = began.max(*as_of);
+        let known = facts.entry(&run.destination).or_insert_with(|| BackupFacts::unknown(&run.destination, false));
+        if run.state == "complete" {
+            known.as_of = parse_time(&run.at).unwrap_or_default();
+            known.key_starts.clone_from(&run.key_starts);
+        }
     }
 
-    let facts = |(destination, as_of): (&str, Timestamp)| BackupFacts {
-        destination: destination.to_owned(),
-        is_continuous: false,
-        as_of,
-        key_starts: Vec::new(),
-    };
-    newest.into_iter().map(facts).collect()
+    if let Some(backup) = &diagnostics.continuous_backup {
+        // Only the node that copies knows whether the last point has all keys.
+        let lacks_keys = backup.skipped.iter().any(|partition| partition.starts_with(PEOPLE_TOPIC));
+        let as_of = backup.as_of.as_deref().filter(|_| backup.node.is_some() && !lacks_keys).and_then(parse_time);
+        let known = BackupFacts {
+            as_of: as_of.unwrap_or_default(),
+            key_starts: backup.key_starts.clone(),
+            ..BackupFacts::unknown(&backup.destination, true)
+        };
+        facts.insert(&backup.destination, known);
+    }
+    facts.into_values().collect()
 }
 
 fn backup_verdict(backup: &BackupFacts, erasure: &Erasure) -> BackupVerdict {
