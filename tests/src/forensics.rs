@@ -36,9 +36,9 @@ impl Files {
         files
     }
 
-    /// Reads all files that a simulated node would have after a power cut.
+    /// Reads all files of a simulated node. Of a dead node, it reads those that survive a power cut.
     pub fn of_simulated_node(sim: &Sim, node: NodeId) -> Self {
-        let disk = sim.durable_disk(node);
+        let disk = if sim.is_alive(node) { sim.env(node).disk } else { sim.durable_disk(node) };
         let mut files = Files::default();
 
         let mut paths = vec![Path::new("/data").to_owned()];
@@ -49,8 +49,8 @@ impl Files {
             }
 
             let file = disk.open_read(&path).expect("it is no directory");
-            let mut bytes = vec![0; file.len().expect("the copy has no faults") as usize];
-            file.read_exact_at(0, &mut bytes).expect("the copy has no faults");
+            let mut bytes = vec![0; file.len().expect("no fault is injected") as usize];
+            file.read_exact_at(0, &mut bytes).expect("no fault is injected");
             files.0.insert(format!("node {node}: {}", path.display()), bytes);
         }
         files

@@ -12,7 +12,10 @@ use corduroy::cli::{HttpClient, HttpRequest};
 use corduroy_log::backup::BackupKey;
 use corduroy_tests::forensics::{Files, Key};
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex};
+use std::{
+    process::Output,
+    sync::{Arc, Mutex},
+};
 use tokio::{io::AsyncReadExt as _, net::TcpListener};
 
 const CLUB: &str = env!("CARGO_BIN_EXE_test-club");
@@ -54,6 +57,11 @@ impl Club {
         cluster.set_env("MAIL_SERVER", &server.local_addr().unwrap().to_string());
         cluster.secure();
         cluster.start_all();
+        for role in ["admin", "operator"] {
+            let credentials = cluster.run(&format!("access new {role} --role {role}")).stdout;
+            corduroy_tls::save_secret(&cluster.dir().join(role), &String::from_utf8(credentials).unwrap(), true)
+                .unwrap();
+        }
 
         let received = mails.clone();
         drop(tokio::spawn(async move {
@@ -73,10 +81,21 @@ impl Club {
         club
     }
 
+    /// Runs a command with the credentials of a role. Spaces separate the arguments.
+    fn output_as(&self, role: &str, arguments: &str) -> Output {
+        let mut command = isolated_command(CLUB);
+        command.args(arguments.split(' ')).current_dir(self.cluster.dir()).env("CORDUROY_CREDENTIALS", role);
+        tokio::task::block_in_place(|| command.output()).unwrap()
+    }
+
+    fn output(&self, arguments: &str) -> Output {
+        self.output_as("admin", arguments)
+    }
+
     /// Runs a command, and asserts its exit code. Returns its output and its messages.
     #[track_caller]
     fn run(&self, code: i32, arguments: &str) -> String {
-        let output = self.cluster.run(arguments);
+        let output = self.output(arguments);
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert_eq!(output.status.code(), Some(code), "{arguments}: {text}\n{}", self.cluster.logs());
         text
@@ -126,7 +145,7 @@ impl Club {
     async fn wait_for_verdicts(&self, member: &Member, expected: &[(u64, &str)]) -> Value {
         let expected = Value::from_iter(expected.iter().map(|(node, key)| json!({ "node": node, "key": key })));
         let verdicts = async || {
-            let output = self.cluster.run(&format!("people show {} --format json", member.id));
+            let output = self.output(&format!("people show {} --format json", member.id));
             let report: Value = serde_json::from_slice(&output.stdout).map_err(|_| format!("{output:?}"))?;
             assert_eq!(output.status.success(), report["isKeyGone"] == true, "{report}");
 
@@ -145,7 +164,8 @@ impl Club {
     /// Waits until the backup has all that was done so far. Returns a time for `--at`.
     async fn wait_for_restore_point(&self) -> String {
         let as_of = || {
-            serde_json::from_slice::<Value>(&self.cluster.run("backups --format json").stdout).unwrap()["continuous"]["asOf"].clone()
+            serde_json::from_slice::<Value>(&self.output("backups --format json").stdout).unwrap()["continuous"]["asOf"]
+                .clone()
         };
 
         // The next point may have begun already.
@@ -203,7 +223,7 @@ async fn retry_gets_its_answer_and_another_address_does_not(club: &Club) {
 async fn tools_show_only_ciphertext(club: &Club, ada: &Member) {
     let letter: Value =
         serde_json::from_str(club.run(0, "dead-letters list --format json").lines().next().unwrap()).unwrap();
-    let letter = format!("dead-letters show {}", letter["id"].as_str().unwrap_or_else(|| panic!("{letter}")));
+    let letter = format!("dead-letters show {}", letter[0]["id"].as_str().unwrap_or_else(|| panic!("{letter}")));
 
     let mut shown = Files::default();
     for command in ["read members", "inspect members/ada", "why ada", &letter] {
@@ -211,8 +231,8 @@ async fn tools_show_only_ciphertext(club: &Club, ada: &Member) {
         assert!(text.contains("sealed1:"), "{command}: {text}");
         shown.0.insert(command.into(), text.into());
     }
-    for command in ["status", "topics describe _people", "services list", "timers list", "audit", "debug bundle"] {
-        let output = club.cluster.run(command);
+    for command in ["status", "topics describe _people", "services list", "timers", "audit", "debug bundle"] {
+        let output = club.output(command);
         assert!(matches!(output.status.code(), Some(0 | 1)), "{command}: {output:?}");
         shown.0.insert(command.into(), [output.stdout, output.stderr].concat());
     }
@@ -234,13 +254,13 @@ async fn topic_of_the_keys_is_refused(club: &Club) {
         "inspect _people/ada",
         "topics alter _people --retain all --yes",
         "topics alter _people --partitions 2 --yes",
-        "topics delete _people --yes",
-        "services pause _people",
         "cursors set _people/0 spy 0",
     ] {
         let refusal = club.run(1, command);
         assert!(refusal.contains("keys of personal data"), "{command}: {refusal}");
     }
+    assert!(club.run(2, "topics delete _people --yes").contains("keys of personal data"));
+    assert!(club.run(1, "services pause _people").contains("_people does not exist"));
 
     let webhook = json!({ "url": club.receiver.url("/keys"), "topics": ["_people"], "secrets": ["main"] });
     for (method, path, body) in [
@@ -260,16 +280,8 @@ async fn topic_of_the_keys_is_refused(club: &Club) {
 }
 
 fn forgetting_needs_an_administrator_and_is_audited(club: &Club) {
-    let credentials = club.cluster.dir().join("operator.credentials");
-    std::fs::write(&credentials, club.cluster.run("access new operator --role operator").stdout).unwrap();
     let as_operator = |arguments: &str| {
-        let mut command = isolated_command(CLUB);
-        command
-            .args(arguments.split(' '))
-            .args(["--http", &club.cluster.http().join(",")])
-            .arg("--credentials")
-            .arg(&credentials);
-        let output = command.output().unwrap();
+        let output = club.output_as("operator", arguments);
         (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     };
 
@@ -302,7 +314,7 @@ async fn key_of_a_forgotten_person_leaves_all_files() {
 
     let is_gone = async || {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-        let output = club.cluster.run("people show bob");
+        let output = club.output("people show bob");
         output.status.success().then_some(()).ok_or(format!("{output:?}"))
     };
     club.cluster.wait_until("the key has left the backup", is_gone).await;

@@ -1,4 +1,5 @@
 //! Sealed personal data in virtual time: who can open it, and when the key of a forgotten person leaves the files.
+use super::retention::small_segments;
 use corduroy_log::{
     Config, Consistency, Log, NodeId, Offset, PEOPLE_TOPIC, Retention, Timestamp,
     backup::{BackupKey, Location, PointQuery, Repository, RestoreSource},
@@ -84,12 +85,6 @@ impl Projection for Directory {
         self.0.lock().unwrap().extend(addresses);
         Ok(())
     }
-}
-
-fn small_segments(config: &mut Config) {
-    let limits = &mut config.limits;
-    (limits.segment_bytes, limits.batch_bytes, limits.record_bytes) = (64 << 10, 32 << 10, 16 << 10);
-    limits.reserve_bytes = 32 << 10;
 }
 
 async fn start(sim: &ServiceSim) -> SimServices {
@@ -200,14 +195,18 @@ fn effect_and_projection_open_values_unless_they_are_forgotten() {
 
 #[test]
 fn simulation_passes_sealed_values_to_fake_effects() {
-    let program = Node::builder().people().service(Members);
+    let program = Node::builder().people().service(Members).effect(async |_: Job<Greet>| Ok(Command::Greeted));
+    let join = |clients: &mut testing::Workload, person: &str| {
+        clients.send::<Members>(person, Command::Join(testing::sealed(person, &ADDRESS.to_owned())));
+    };
+
     Simulation::with_outside(program, Vec::new())
         .effect(|greeted: &mut Vec<String>, job: Job<Greet>| {
             greeted.push(testing::opened(&job.data.0));
             Ok(Command::Greeted)
         })
-        .setup(|clients| clients.send::<Members>("ada", Command::Join(testing::sealed("ada", &ADDRESS.to_owned()))))
-        .workload(|clients| clients.send::<Members>("bob", Command::Greeted))
+        .setup(move |clients| join(clients, "ada"))
+        .workload(move |clients| ["bob", "cy", "di"].into_iter().for_each(|person| join(clients, person)))
         .invariant("Ada is greeted", |end| assert!(end.outside.contains(&ADDRESS.to_owned())))
         .seeds(2)
         .run();
@@ -337,11 +336,15 @@ fn key_leaves_the_files_of_an_idle_cluster_and_of_a_node_that_returns() {
             cluster.restart(3).await;
             wait_erased(sim, &cluster, &ada, DEADLINE).await;
 
-            // The erasure and the other keys outlive their events.
+            // A power cut can bring a file back that was just deleted.
             for node in 1..=3 {
+                cluster.power_cut(node);
                 cluster.restart(node).await;
             }
             cluster.ready().await;
+            wait_erased(sim, &cluster, &ada, DEADLINE).await;
+
+            // The erasure and the other keys outlive their events.
             assert_eq!(open(&cluster, 3, &ada.other).await, Ok(Some(ADDRESS.into())));
             assert_eq!(seal(&cluster, 3, "ada").await, Err(PeopleError::Forgotten("ada".into())));
         });

@@ -44,7 +44,7 @@ impl Service for Counter {
     }
 }
 
-fn small_segments(config: &mut Config) {
+pub(super) fn small_segments(config: &mut Config) {
     let limits = &mut config.limits;
     (limits.segment_bytes, limits.batch_bytes, limits.record_bytes) = (64 << 10, 32 << 10, 16 << 10);
     limits.reserve_bytes = 32 << 10;

@@ -193,7 +193,10 @@ fn replaced_and_deleted_state_leaves_all_files_with_a_retention_by_time() {
                 ..StateLimits::default()
             };
             let config = ServiceConfig { keep, ..ServiceConfig::default() };
-            let checkpoints = |config: &mut Config| config.timing.checkpoint_interval = SECOND;
+            let checkpoints = |config: &mut Config| {
+                super::retention::small_segments(config);
+                config.timing.checkpoint_interval = SECOND;
+            };
             let notes = sim.cluster_with(3, move |node| node.service(Notes).config(config.clone()), checkpoints).await;
             let files_with_secrets = || {
                 let files = (1..=3).map(|node| Files::of_simulated_node(sim.world(), node));
