@@ -54,3 +54,10 @@ pub fn decode_exact<M: Message + Default>(bytes: impl Buf) -> Result<M, ContentE
     let message = M::decode(bytes).map_err(|error| error.to_string())?;
     if message.encoded_len() == len { Ok(message) } else { Err(ContentError::Unknown) }
 }
+
+/// Decodes a message of a peer with an element for each partition. The limit on the elements of a packet would be too low for it, so its size
+/// limits its memory. `None`: it is larger, or invalid.
+pub(crate) fn decode_list<M: prost::Message + Default>(bytes: bytes::Bytes) -> Option<M> {
+    const MAX_BYTES: usize = 2 << 20;
+    (bytes.len() <= MAX_BYTES).then(|| M::decode(bytes).ok()).flatten()
+}

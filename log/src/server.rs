@@ -10,6 +10,7 @@ use crate::{
     calls::Calls,
     cluster::{ClusterMap, Controller, HostedPartitions},
     connection_audit::{ConnectionAudit, RefusalCounter},
+    decoding::decode_list,
     error::ServeError,
     feed::FeedServer,
     id::{NodeId, PartitionId},
@@ -42,6 +43,7 @@ use futures::{
 };
 use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse};
 use openraft_rt::WatchReceiver as _;
+use prost::Message as _;
 use std::{
     collections::{BTreeMap, VecDeque},
     future::poll_fn,
@@ -597,11 +599,17 @@ async fn answer(serving: Arc<ServerContext>, peer: NodeId, request: PeerRequest,
             }
             None => peer_response::Body::Unavailable("invalid list of quiet groups".into()),
         },
-        Some(peer_request::Body::Progress(_)) => peer_response::Body::Progress(serving.hosted.progress()),
-        Some(peer_request::Body::BackupPosition(position)) => {
-            serving.controller.get().inspect(|controller| controller.host.backup.set(&position));
-            peer_response::Body::Noted(true)
+        Some(peer_request::Body::Progress(_)) => {
+            peer_response::Body::Progress(serving.hosted.progress().encode_to_vec().into())
         }
+        Some(peer_request::Body::BackupPosition(position)) => match serving.controller.get().zip(decode_list(position))
+        {
+            Some((controller, position)) => {
+                controller.host.backup.set(&position);
+                peer_response::Body::Noted(true)
+            }
+            None => peer_response::Body::Unavailable("this node is starting, or the position is invalid".into()),
+        },
         // A node with a wrong clock must not lead, and the sender may not know yet that this node's clock is wrong.
         Some(peer_request::Body::Transfer(transfer))
             if transfer.to == serving.directory.me() && !serving.vitals.trusts_clock() =>

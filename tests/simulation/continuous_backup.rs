@@ -7,7 +7,7 @@ use crate::simulation::{
 };
 use bytes::Bytes;
 use corduroy_log::{
-    Consistency, Log, NewRecord, NewTopic, NodeId, Offset, Retention, Timestamp,
+    Consistency, Log, NewRecord, NewTopic, NodeId, Offset, PartitionId, Retention, Timestamp,
     backup::{
         BackupError, BackupKey, BackupOptions, BackupStatus, ClusterBackup, Location, PointQuery, Repository,
         RestoreSource, list_points,
@@ -231,7 +231,8 @@ fn store_that_is_down_or_full_stops_no_append_and_leaves_a_gap() {
             let [before, after] = &setup.ranges().await[..] else { panic!("expected one gap") };
             let refusal = setup.refusal(Some(failed + 30 * SECOND)).await;
             assert!(refusal.contains("is in a gap of the backup: the restore point before it is 20"), "{refusal}");
-            check_records(&setup.restore(Some(*before.end())).await.unwrap().cluster, VAULT, TABLE, 50).await;
+            check_records(&setup.restore(Some(failed.min(*before.end()))).await.unwrap().cluster, VAULT, TABLE, 50)
+                .await;
             check_records(&setup.restore(Some(*after.start())).await.unwrap().cluster, VAULT, TABLE, 800).await;
         });
     }
@@ -444,19 +445,20 @@ fn service_and_cursor_are_not_restored_ahead_of_another_partition() {
         setup.await_point().await;
         let single = |name, partitions| NewTopic { replication: Some(1), ..NewTopic::new(name, partitions) };
         let mut places = Vec::new();
-        for topic in [single(TOPIC, 1), single(LISTENER, 1), single("input", 3)] {
+        for topic in [single(TOPIC, 3), single(LISTENER, 1), single("input", 3)] {
             places.push(cluster.create_topic(topic).await.unwrap().partitions.concat());
         }
 
         let far = places[1][0];
-        assert!(far != places[0][0] && far != setup.copier(), "this seed needs other places: {places:?}");
+        assert_ne!(far, setup.copier(), "this test needs another seed");
+        let output = places[0].iter().position(|node| *node != far).unwrap() as u32;
         let input = places[2].iter().position(|node| *node == far).unwrap() as u32;
         cluster.append("input", input, vec![NewRecord::new("x"); 400]).await.unwrap();
         sim.set_link(setup.copier(), far, SimLink { latency: Some(LATENCY..=LATENCY), ..SimLink::default() });
 
-        let source = id_of(cluster, TOPIC);
+        let source = PartitionId::new(id_of(cluster, TOPIC).topic(), output);
         for offset in 0..400 {
-            cluster.append(TOPIC, 0, vec![NewRecord::new("x")]).await.unwrap();
+            cluster.append(TOPIC, output, vec![NewRecord::new("x")]).await.unwrap();
             listen(cluster, source, offset..offset + 1).await;
             let commit = async move |log: Log| log.commit_cursor("input", input, "copier", offset + 1, 0, "").await;
             cluster.on(far, commit).await.unwrap().unwrap();
@@ -469,7 +471,7 @@ fn service_and_cursor_are_not_restored_ahead_of_another_partition() {
         restored.ready().await;
         let committed = restored.on(VAULT, cursor).await.unwrap().unwrap()["copier"].offset;
         let read = listened(&restored, VAULT, source);
-        let end = bounds(&restored, VAULT, TOPIC).end;
+        let end = restored.log(VAULT).unwrap().partition(TOPIC, output).unwrap().info().end;
         assert!(
             0 < committed && committed <= end && read <= end,
             "{committed} are committed, and {read} are read, of {end}"

@@ -47,7 +47,7 @@ pub(super) async fn read_cluster_ends(source: &dyn BackupSource) -> Result<pb::C
     let began = Instant::now();
     loop {
         match source.read(ReadReplicaRequest { partition: 0, node: 0, part: Some(Wanted::AllEnds(true)) }).await?.part {
-            Some(Part::AllEnds(ends)) => return Ok(ends),
+            Some(Part::AllEnds(ends)) => return pb::ClusterEnds::decode(ends).map_err(|_| unexpected()),
             Some(Part::Retry(_)) if began.elapsed() < TIMEOUT => world::sleep(RETRY_PAUSE).await,
             Some(Part::Retry(why)) => {
                 let text = format!("cannot copy the cluster map, which needs a majority of its voters: {why}");

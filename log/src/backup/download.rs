@@ -306,7 +306,7 @@ impl Downloader<'_> {
     }
 }
 
-const TRUNCATE: &str = "With --truncate-damaged the restore ends the logs that need it before it";
+const TRUNCATE: &str = "With --truncate-damaged, each partition that needs this object ends before it";
 
 /// Reads a log from the scratch file, and verifies its log hash.
 struct LogReader {

@@ -5,6 +5,7 @@
 //! partitions, which are awake anyway, get a linearizable read.
 use crate::{
     cluster::{CLUSTER_TOPIC, Map},
+    decoding::decode_list,
     error::LogError,
     id::{NodeId, PartitionId},
     log::Log,
@@ -12,11 +13,13 @@ use crate::{
     topic::PEOPLE_TOPIC,
     world,
 };
+use bytes::Bytes;
 use corduroy_proto::v1::{
     self as pb, ReadReplicaRequest, peer_request, peer_response, read_replica_request::Part as Wanted,
     read_replica_response::Part,
 };
 use futures::future::join_all;
+use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -63,7 +66,7 @@ pub(super) async fn read_ends(log: &Log) -> Result<pb::ClusterEnds, LogError> {
 }
 
 fn identity(log: &Log, map: &Map) -> pb::ClusterIdentity {
-    let id = bytes::Bytes::copy_from_slice(&log.cluster().0);
+    let id = Bytes::copy_from_slice(&log.cluster().0);
     let incarnations = map.nodes.values().map(|node| &node.incarnation).chain(map.removed_incarnations.values());
     pb::ClusterIdentity {
         origin: map.restores.first().map_or(&id, |restore| &restore.old_cluster).clone(),
@@ -184,7 +187,7 @@ async fn ask_node(log: &Log, node: NodeId) -> Option<pb::NodeProgress> {
 
     let link = log.peers().link(node)?;
     match link.request(PartitionId::CLUSTER, peer_request::Body::Progress(true), ASK_TIMEOUT).await {
-        Ok(peer_response::Body::Progress(progress)) => Some(progress),
+        Ok(peer_response::Body::Progress(progress)) => decode_list(progress),
         _ => None,
     }
 }
@@ -235,6 +238,7 @@ pub(super) async fn read_replica_at(
 /// Tells all nodes how far the continuous backup has come. A node that misses this may purge too early, which costs a larger copy.
 pub(super) async fn announce(log: &Log, position: pb::BackupPosition) {
     log.controller().host.backup.set(&position);
+    let position = Bytes::from(position.encode_to_vec());
 
     let links =
         log.nodes().into_iter().filter(|node| node.id != log.node()).filter_map(|node| log.peers().link(node.id));

@@ -16,6 +16,7 @@ use corduroy_proto::{
         read_replica_request::Part as Wanted, read_replica_response::Part,
     },
 };
+use prost::Message as _;
 
 impl Log {
     /// Answers a request of [`back_up`](super::back_up), from this node's replica or that of another node. The answer
@@ -24,9 +25,10 @@ impl Log {
     pub async fn read_replica(&self, request: ReadReplicaRequest) -> ReadReplicaResponse {
         let answer = |part| ReadReplicaResponse { node: self.node(), part: Some(part) };
         if let Some(Wanted::AllEnds(_)) = request.part {
-            return answer(
-                Box::pin(read_ends(self)).await.map_or_else(|error| Part::Retry(error.to_string()), Part::AllEnds),
-            );
+            return answer(match Box::pin(read_ends(self)).await {
+                Ok(ends) => Part::AllEnds(ends.encode_to_vec().into()),
+                Err(error) => Part::Retry(error.to_string()),
+            });
         }
 
         let id = PartitionId(request.partition);

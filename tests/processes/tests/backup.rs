@@ -1,7 +1,7 @@
 //! Backups and restores of real nodes, with their commands and texts.
 use crate::{
     checkout_failover::{concurrent_checkouts::ConcurrentCheckouts, shop_data::ShopData},
-    harness::{AssertNode as _, CORDUROY, Cluster, HttpClient, SHOP, TEST_TIMEOUT, restore, start_restored},
+    harness::{AssertNode as _, CORDUROY, Cluster, HttpClient, SHOP, TEST_TIMEOUT, restore, run, start_restored},
     members::command,
 };
 use corduroy_client::{Error, NewRecord, ReadOptions, StartAt};
@@ -15,6 +15,14 @@ use std::{
 };
 use tokio::time::timeout;
 use tokio_tungstenite::{connect_async, tungstenite};
+
+/// Runs a command that needs no cluster, and asserts its exit code. Returns its messages.
+#[track_caller]
+fn offline(code: i32, arguments: &[&str]) -> String {
+    let output = run(arguments);
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
 
 /// Asserts that `status` reports the hold, and that an order can be read, but not changed.
 async fn assert_held(cluster: &Cluster, http: &HttpClient, order: &str) {
@@ -109,9 +117,9 @@ fn backup_touches_only_its_own_files_and_needs_its_key() {
     command(&cluster, 0, &["topics", "create", "clicks", "--partitions", "2"]);
     let [dir, key, other_key] = ["backup", "backup.key", "other.key"].map(|name| cluster.dir().join(name));
     let [backup, key, other_key] = [&dir, &key, &other_key].map(|path| path.to_str().unwrap());
-    command(&cluster, 0, &["backup-key", "new", key]);
-    command(&cluster, 0, &["backup-key", "new", other_key]);
-    assert!(command(&cluster, 1, &["backup-key", "new", key]).contains("cannot create"));
+    offline(0, &["backup-key", "new", key]);
+    offline(0, &["backup-key", "new", other_key]);
+    assert!(offline(1, &["backup-key", "new", key]).contains("cannot create"));
 
     command(&cluster, 0, &["backup", backup, "--backup-key", key]);
     let own = dir.join(cluster.id.to_string());
@@ -119,7 +127,7 @@ fn backup_touches_only_its_own_files_and_needs_its_key() {
     mine.iter().for_each(|file| fs::write(file, "mine").unwrap());
     let leftover = own.join("full/000000000002-0123456789abcdef.1.tmp");
     fs::write(&leftover, "").unwrap();
-    command(&cluster, 0, &["backup-key", "rotate", key]);
+    offline(0, &["backup-key", "rotate", key]);
     command(&cluster, 0, &["backup", backup, "--backup-key", key]);
     assert!(mine.iter().all(|file| file.exists()) && !leftover.exists());
 

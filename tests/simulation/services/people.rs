@@ -466,6 +466,7 @@ fn no_restore_brings_a_person_back_and_the_key_leaves_the_bucket() {
         // The keys of the newest point name a node that the cluster map of the old point lacks.
         forget(&old, 1, "ada").await;
         old.join(4).await.unwrap();
+        sim.sleep(10 * SECOND).await;
         old.logs().on(1, async |log: Log| log.remove_node(3).await).await.unwrap().unwrap();
         sim.sleep(3 * MINUTE).await;
         assert_eq!(bucket().containing(&key), [""; 0]);

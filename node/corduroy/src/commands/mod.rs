@@ -347,7 +347,7 @@ mod tests {
     }
 
     fn check(command: &clap::Command) {
-        const CONNECTION: [&str; 6] = ["admin", "credentials", "format", "grpc", "http", "timeout"];
+        const CONNECTION: [&str; 7] = ["admin", "backup-key", "credentials", "format", "grpc", "http", "timeout"];
         let name = command.get_name();
         for flag in command.get_arguments().filter(|arg| arg.get_long().is_some() && !arg.is_hide_set()) {
             let long = flag.get_long().expect("filtered");

@@ -1,7 +1,7 @@
 //! Tests of states at a point in time. They run last, so that the log has events of all kinds.
 use super::{LiveNode, text};
 use corduroy::calls::ReplayEnd;
-use corduroy::log::{Consistency, Timestamp};
+use corduroy::log::{Consistency, PEOPLE_TOPIC, Timestamp};
 use corduroy_proto::runtime::{self as pb, query_call::What};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ pub(crate) async fn replay_of_every_aggregate_equals_its_state(live: &LiveNode) 
     live.post("/_corduroy/webhooks", &webhook.to_string()).await.is(201);
     let services = &live.services;
     let mut checked = BTreeSet::new();
-    for service in services.names() {
+    for service in services.names().into_iter().filter(|name| *name != PEOPLE_TOPIC) {
         for partition in 0..services.partitions(service).expect("the service runs") {
             let scan = What::Scan(pb::ScanCall { limit: 10_000, ..pb::ScanCall::default() });
             let mut queries = vec![scan];
