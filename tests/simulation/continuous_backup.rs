@@ -16,6 +16,7 @@ use corduroy_log::{
     world,
 };
 use std::{
+    collections::BTreeMap,
     ops::RangeInclusive,
     sync::{Arc, Mutex},
     time::Duration,
@@ -315,6 +316,25 @@ fn backup_whose_objects_were_deleted_copies_everything_again() {
     });
 }
 
+/// As when a directory is unmounted for a while.
+#[test]
+fn store_that_loses_all_objects_and_gets_them_back_stays_restorable() {
+    let sim = Sim::seed(3);
+    sim.run(async {
+        let setup = Setup::with_topic(&sim, NewTopic::new(TOPIC, 1), DAY).await;
+        append(&setup.cluster, TOPIC, 0..40).await;
+        let mounted = setup.store.objects();
+
+        for (objects, records) in [(BTreeMap::new(), 40..200), (mounted, 200..240)] {
+            setup.store.objects().keys().for_each(|name| setup.store.set_object(name, None));
+            objects.into_iter().for_each(|(name, object)| setup.store.set_object(&name, Some(object)));
+            append(&setup.cluster, TOPIC, records.clone()).await;
+            setup.await_point().await;
+            check_records(&setup.restore(None).await.unwrap().cluster, VAULT, TOPIC, records.end).await;
+        }
+    });
+}
+
 #[test]
 fn store_that_ignores_conditions_is_refused() {
     let sim = Sim::seed(4);
@@ -377,7 +397,7 @@ fn flooded_topic_does_not_cost_the_others_their_points() {
     let sim = Sim::seed(6);
     sim.run(async {
         let setup = Setup::with_topic(&sim, retaining(TABLE, Retention { bytes: Some(20_000), age: None }), DAY).await;
-        setup.store.set_fault(Some(StoreFault::Slow(8 * SECOND)));
+        setup.store.set_fault(Some(StoreFault::Slow(4 * SECOND)));
         let flooded = setup.cluster.clone();
         drop(world::spawn(async move { append(&flooded, TABLE, 0..Offset::MAX).await }));
         sim.sleep(30 * SECOND).await;

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 /// The result of cleaning.
 pub(super) enum Cleaned {
-    /// The newest restore point has its objects. The keys in the store begin at these offsets.
+    /// The newest restore point has its objects. The keys in the store begin at these offsets. Empty if that is unknown.
     Intact { key_starts: Vec<u64> },
     /// The newest restore point lacks an object, so only a new full backup helps. Nothing was deleted.
     Broken(BackupError),
@@ -53,7 +53,19 @@ pub(super) async fn clean(objects: &Objects) -> Result<Cleaned, BackupError> {
     let is_garbage = |object: &ListedObject| object.number <= newest.number && !is_kept(object.number);
     delete(objects, listing.full, |object| is_garbage(object) && !of_oldest.contains(&object.name)).await?;
 
-    Ok(Cleaned::Intact { key_starts: newest.fulls.last().map(|full| full.key_starts.clone()).unwrap_or_default() })
+    let key_starts = newest.fulls.last().map(|full| full.key_starts.clone()).unwrap_or_default();
+    let is_known = !key_starts.is_empty() && !has_foreign_keys(objects).await?;
+    Ok(Cleaned::Intact { key_starts: if is_known { key_starts } else { Vec::new() } })
+}
+
+/// Whether another cluster has keys in the repository. If this one was restored from it, these include the keys of forgotten people.
+async fn has_foreign_keys(objects: &Objects) -> Result<bool, BackupError> {
+    for other in objects.of_each_cluster().await? {
+        if other.cluster != objects.cluster && !other.list(KEYS).await?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The objects in each folder.

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     decoding::decode_exact,
-    id::{NodeId, PartitionId},
+    id::{ClusterId, NodeId, PartitionId},
     wal::frame::HEADER_LEN,
     world::{DiskFile, Env},
 };
@@ -31,6 +31,8 @@ use std::{
 };
 
 const SCRATCH_FILE: &str = "download";
+const INCOMPLETE_KEYS: &str = "the keys of people are not complete. The sealed data of people whose keys are missing cannot be opened, \
+                               and people whose erasure is missing are back: forget them again";
 
 /// What to download, and where.
 pub(super) struct DownloadRequest<'a> {
@@ -48,6 +50,8 @@ pub(super) struct Download {
     pub point: RestorePoint,
     /// The highest node id that any of the logs may name.
     pub last_node: NodeId,
+    /// All clusters in the repository.
+    pub clusters: Vec<ClusterId>,
     pub warnings: Vec<String>,
     file: Arc<dyn DiskFile>,
     logs: BTreeMap<u64, DownloadedLog>,
@@ -100,14 +104,20 @@ impl Download {
         let mut logs = downloader.keys(&chosen, &keys).await?;
         let mut warnings = chosen.warnings.clone();
         if logs.values().any(|log| log.damage.is_some() || log.end.is_partial) {
-            warnings
-                .push("the keys of people are not complete. Forget again all people who were forgotten lately".into());
+            warnings.push(INCOMPLETE_KEYS.into());
         }
         logs.extend(downloader.logs(&chosen.objects, &chosen.increment, &others, Strictness::AllObjects).await?);
 
         let last_node = [&chosen.increment, &chosen.key_increment]
             .map(|increment| increment.cluster.as_ref().map_or(0, |of| of.last_node));
-        Ok(Download { point, last_node: last_node[0].max(last_node[1]), warnings, file, logs })
+        Ok(Download {
+            point,
+            last_node: last_node[0].max(last_node[1]),
+            clusters: chosen.clusters,
+            warnings,
+            file,
+            logs,
+        })
     }
 
     /// Approximate size of the logs in a WAL, in bytes.
@@ -241,7 +251,8 @@ impl Downloader<'_> {
             }
             if copy.first > log.next && log.damage.is_none() {
                 let why = unreadable.unwrap_or("an increment lacks entries");
-                log.damage = Some(self.tolerate(BackupError::Damaged { path: log.path.clone(), reason: why.into() })?);
+                self.tolerate(BackupError::Damaged { path: log.path.clone(), reason: why.into() })?;
+                log.damage = Some(why.into());
             }
 
             // The full backup may have the entries of the first increments, too.

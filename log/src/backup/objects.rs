@@ -91,16 +91,24 @@ impl Objects {
     /// The objects of each cluster in a repository. Never none.
     pub(super) async fn of_all_clusters(repository: &Repository, env: &Env) -> Result<Vec<Self>, BackupError> {
         let any = Objects::new(repository, env, ClusterId::default());
-        let mut names = any.repeat("list", "", || any.store.list("")).await?;
+        let all = any.of_each_cluster().await?;
+        if !all.is_empty() {
+            return Ok(all);
+        }
+
+        let is_cluster = any.repeat("list", "", || any.store.list("")).await?.iter().any(|name| name == INCREMENTS);
+        let advice = if is_cluster { ": it is the folder of one cluster, so name the folder above it" } else { "" };
+        Err(BackupError::Refused(format!("{} has no backup{advice}", any.store)))
+    }
+
+    /// The objects of each cluster in the same repository.
+    pub(super) async fn of_each_cluster(&self) -> Result<Vec<Self>, BackupError> {
+        let mut names = self.repeat("list", "", || self.store.list("")).await?;
         names.sort_unstable();
 
         let clusters =
             names.iter().filter_map(|name| name.parse().ok().filter(|id: &ClusterId| id.to_string() == *name));
-        let all: Vec<Self> = clusters.map(|cluster| Objects { cluster, ..any.clone() }).collect();
-        match all.is_empty() {
-            true => Err(BackupError::Refused(format!("{} has no backup", any.store))),
-            false => Ok(all),
-        }
+        Ok(clusters.map(|cluster| Objects { cluster, ..self.clone() }).collect())
     }
 
     pub(super) fn key_id(&self) -> String {

@@ -106,17 +106,30 @@ pub(super) struct ChosenPoint {
     pub oldest: u64,
     pub key_objects: Objects,
     pub key_increment: BackupIncrement,
+    /// All clusters in the repository.
+    pub clusters: Vec<ClusterId>,
     pub warnings: Vec<String>,
 }
 
 impl ChosenPoint {
     pub(super) async fn find(query: &PointQuery, env: &Env, skips_damage: bool) -> Result<Self, BackupError> {
         let Catalogs { readable, unreadable } = Catalogs::open(&query.repository, env, skips_damage).await?;
+        let clusters = readable.iter().map(|catalog| catalog.objects.cluster);
+        let clusters = clusters.chain(unreadable.iter().map(|(cluster, _)| *cluster)).collect();
+
         let mut warnings = Vec::new();
         for (cluster, error) in unreadable {
+            let wanted = readable.iter().find(|catalog| Some(catalog.objects.cluster) == query.cluster);
             match query.cluster {
+                // That cluster may have been restored from the wanted one.
+                Some(_) if wanted.is_some_and(Catalog::has_keys) => {
+                    return Err(BackupError::Refused(format!(
+                        "{error}. People may have been forgotten in cluster {cluster}, and must not come back. If that cluster is \
+                         not related to this one, move its folder away"
+                    )));
+                }
                 Some(wanted) if wanted != cluster => {
-                    warnings.push(format!("the backup of cluster {cluster} is ignored: {error}"))
+                    warnings.push(format!("the backup of cluster {cluster} is ignored: {error}"));
                 }
                 None if !readable.is_empty() => {
                     return Err(BackupError::Refused(format!(
@@ -142,6 +155,7 @@ impl ChosenPoint {
             oldest: catalog.ranges.first().map_or(0, |range| range.first_number),
             key_objects: successor.objects.clone(),
             key_increment: successor.newest.clone(),
+            clusters,
             warnings,
         })
     }
@@ -211,13 +225,12 @@ fn last_successor<'a>(catalog: &'a Catalog, all: &'a [Catalog]) -> &'a Catalog {
 fn fork_warning(catalog: &Catalog, all: &[Catalog]) -> Option<String> {
     let identity = |catalog: &Catalog| catalog.newest.cluster.clone().unwrap_or_default();
     let own = identity(catalog);
-    catalog.newest.topics.iter().find(|topic| topic.name == PEOPLE_TOPIC)?;
 
     let is_fork = |other: &&Catalog| {
         let found = identity(other);
         found.origin == own.origin && found.id != own.id && other.last_time() > Some(Timestamp(own.restored_at))
     };
-    let other = all.iter().find(is_fork)?.objects.cluster;
+    let other = all.iter().find(is_fork).filter(|_| catalog.has_keys())?.objects.cluster;
     let cluster = catalog.objects.cluster;
     Some(format!(
         "the clusters {cluster} and {other} have run at the same time. Forget again the people who were forgotten only in {other}"
@@ -319,6 +332,10 @@ impl Catalog {
 
         ranges.reverse();
         Ok(ranges)
+    }
+
+    fn has_keys(&self) -> bool {
+        self.newest.topics.iter().any(|topic| topic.name == PEOPLE_TOPIC)
     }
 
     fn last_point(&self) -> Option<pb::RestorePoint> {

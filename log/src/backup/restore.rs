@@ -27,6 +27,7 @@ use crate::{
         checkpoint::{CheckpointSummary, has_whole_history},
     },
     raft,
+    topic::PEOPLE_TOPIC,
     wal::{EntryKind, Identity, PartitionLog, Wal, WalEntry, WalOptions, frame::HEADER_LEN},
     world::{Disk, Env, Halter, OnHalt},
 };
@@ -103,9 +104,9 @@ pub async fn restore(
     let truncate_damaged = request.truncate_damaged;
     let source = OpenSource::open(&request.source, env, dir, &request.without, truncate_damaged, progress).await?;
     let old_cluster = source.cluster();
-    if old_cluster == cluster {
+    if source.has_cluster(cluster) {
         return Err(BackupError::Refused(format!(
-            "{cluster} is the id of the old cluster. The new one needs another id and key, so that old nodes cannot reach it"
+            "{cluster} is the id of an old cluster. The new one needs another id and key, so that old nodes cannot reach it"
         )));
     }
 
@@ -143,6 +144,9 @@ pub async fn restore(
 
     warnings.extend(source.warnings());
     warnings.extend(credentials_warning(&map));
+    if request.without.iter().any(|topic| topic == PEOPLE_TOPIC) {
+        warnings.push(format!("{PEOPLE_TOPIC} is left out, so no sealed value of any person can be opened"));
+    }
     identity.set_joined(disk.as_ref(), dir).map_err(failed("cannot write the identity in", dir))?;
     let topics = map.topics.len() as u32;
     let partitions = map.partitions().count() as u32;
@@ -165,7 +169,8 @@ impl NewMap {
     /// Reads the map of a source, and removes the topics `without`.
     fn read(source: &OpenSource, without: &[String]) -> Result<Self, BackupError> {
         let mut log = map_log(source)?;
-        let replay = read_map(&mut log.read, &log.path)?;
+        let advice = "The cluster map cannot end early, so restore from another source or an earlier point";
+        let replay = read_map(&mut log.read, &log.path).map_err(|error| error.with_advice(advice))?;
         let last_node = replay.last_node().max(source.last_node());
         let no_id_left =
             || BackupError::Refused(format!("the cluster has had node {last_node}, and no higher id is left"));
@@ -203,7 +208,10 @@ fn credentials_warning(map: &Map) -> Option<String> {
 fn refuse_used(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
     let exists = disk.exists(dir).map_err(failed("cannot look for", dir))?;
     if exists && disk.list(dir).map_err(failed("cannot list", dir))?.iter().any(|name| name != "lost+found") {
-        return Err(BackupError::Refused(format!("{} is not empty: name a new directory", dir.display())));
+        return Err(BackupError::Refused(format!(
+            "{} is not empty: name a new directory, or empty this one if an interrupted restore has left it",
+            dir.display()
+        )));
     }
     Ok(())
 }

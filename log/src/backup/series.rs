@@ -339,6 +339,7 @@ impl<'a> Series<'a> {
         next.cluster.clone_from(&ends.cluster);
         next.fulls.drain(..self.expired_fulls(&next, ends));
 
+        self.check_previous().await?;
         self.objects.create(&increment_name(next.number), next.encode_to_vec()).await?;
         self.new_bytes += size_of(&next.logs);
         drop_blocks(&mut next);
@@ -346,6 +347,15 @@ impl<'a> Series<'a> {
         self.has_changes = false;
         self.checked = self.now;
         Ok(())
+    }
+
+    /// Refuses to continue an increment that the store does not have any more, as after a directory was unmounted or a bucket emptied.
+    async fn check_previous(&self) -> Result<(), BackupError> {
+        let number = self.state.number;
+        if number == 0 || self.objects.increment(number).await?.last_point == self.state.last_point {
+            return Ok(());
+        }
+        Err(BackupError::Conflict(self.objects.location()))
     }
 
     /// The last restore point. `None`: there is none yet.

@@ -129,6 +129,11 @@ impl OpenSource {
         }
     }
 
+    /// Whether this is the id of the old cluster, or of another one in the same repository.
+    pub(super) fn has_cluster(&self, id: ClusterId) -> bool {
+        id == self.cluster() || matches!(self, OpenSource::Backup(download) if download.clusters.contains(&id))
+    }
+
     /// `None`: the source is data directories.
     pub(super) fn point(&self) -> Option<RestorePoint> {
         match self {

@@ -2,7 +2,7 @@
 use super::retention::small_segments;
 use corduroy_log::{
     Config, Consistency, Log, NodeId, Offset, PEOPLE_TOPIC, Retention, Timestamp,
-    backup::{BackupKey, Location, PointQuery, Repository, RestoreSource},
+    backup::{BackupKey, Location, PointQuery, Repository, RestoreSource, list_points},
     testing::{SimCluster, SimStore},
 };
 use corduroy_runtime::{
@@ -486,10 +486,21 @@ fn no_restore_brings_a_person_back_and_the_key_leaves_the_bucket() {
 
         // A person whom the restored cluster forgets does not come back with the backup of the old one.
         second.logs().resume_cluster().await;
-        let _backup = second.logs().back_up_continuously(repository.clone(), SECOND, 4 * MINUTE);
+        let rotated = Repository { key: repository.key.rotated(), ..repository.clone() };
+        let backup = second.logs().back_up_continuously(rotated.clone(), SECOND, 4 * MINUTE);
         forget(&second, 10, "cy").await;
         sim.sleep(5 * SECOND).await;
+        assert_eq!(
+            backup.copier().unwrap().1.last.unwrap().key_starts,
+            [0; 0],
+            "the old cluster's folder has that key"
+        );
         second.kill(10);
-        assert_eq!(opens(&restore_at(&second, 11, &repository, before).await, 11).await, [false, false, false, true]);
+
+        let old_id = list_points(&rotated, &sim.world().restart(12)).await.unwrap()[0].cluster;
+        let without_new_secret = RestoreSource::Backup(PointQuery { cluster: Some(old_id), ..repository.into() });
+        let refusal = second.logs().restore(12, without_new_secret, &[]).await.unwrap_err().to_string();
+        assert!(refusal.contains("must not come back"), "{refusal}");
+        assert_eq!(opens(&restore_at(&second, 11, &rotated, before).await, 11).await, [false, false, false, true]);
     });
 }
