@@ -2,7 +2,8 @@
 use crate::simulation::{
     backup::{VAULT, listen, listened},
     retention::{
-        BY_SIZE, LISTENER, SECOND, TABLE, TOPIC, adjust, append, bounds, check_records, id_of, retaining, wait_until,
+        BY_SIZE, LISTENER, SECOND, TABLE, TOPIC, adjust, append, bounds, check_records, id_of, record, retaining,
+        wait_until,
     },
 };
 use bytes::Bytes;
@@ -118,8 +119,19 @@ async fn write(cluster: SimCluster, journal: Journal, records: Offset) {
     let clock = cluster.sim().restart(VAULT + 2).clock;
     for offset in 0..records {
         let sent = clock.now();
-        append(&cluster, TABLE, offset..offset + 1).await;
+        while cluster.append(TABLE, 0, vec![record(offset)]).await.is_err() && table_end(&cluster).await == offset {}
         journal.lock().unwrap().push(sent..=clock.now());
+        cluster.sim().sleep(SECOND / 10).await;
+    }
+}
+
+/// Shows whether an append has taken effect although its leader was paused.
+async fn table_end(cluster: &SimCluster) -> Offset {
+    loop {
+        let read = async |log: Log| log.offsets(TABLE, 0, Consistency::Linearizable).await;
+        if let Ok(Ok(offsets)) = cluster.on(cluster.await_leader(TABLE, 0).await, read).await {
+            return offsets.end;
+        }
     }
 }
 

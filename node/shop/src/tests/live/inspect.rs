@@ -17,7 +17,8 @@ pub(crate) async fn replay_of_every_aggregate_equals_its_state(live: &LiveNode) 
     live.post("/_corduroy/webhooks", &webhook.to_string()).await.is(201);
     let services = &live.services;
     let mut checked = BTreeSet::new();
-    for service in services.names().into_iter().filter(|name| *name != PEOPLE_TOPIC) {
+    let readable: BTreeSet<&str> = services.names().into_iter().filter(|name| *name != PEOPLE_TOPIC).collect();
+    for &service in &readable {
         for partition in 0..services.partitions(service).expect("the service runs") {
             let scan = What::Scan(pb::ScanCall { limit: 10_000, ..pb::ScanCall::default() });
             let mut queries = vec![scan];
@@ -38,7 +39,7 @@ pub(crate) async fn replay_of_every_aggregate_equals_its_state(live: &LiveNode) 
             }
         }
     }
-    assert_eq!(checked, services.names().into_iter().collect());
+    assert_eq!(checked, readable);
 }
 
 /// By offset and by time, for a user that was created by a batch init, changed, and replaced by another one.
