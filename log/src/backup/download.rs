@@ -3,7 +3,7 @@
 //! A restore reads all logs at the same time, but an increment has a little of each. So the blocks are first written to a scratch file. That
 //! file has no name, so no decrypted data stays behind if the process is killed.
 //!
-//! **Invariant**: the keys of people are those of the newest increment, whatever the time of the point. A key never changes, so they fit
+//! **Invariant**: the keys of people are those of the newest increment, also for an earlier point. A key never changes, so they fit
 //! every earlier log, and a person who was forgotten stays so.
 use super::{
     BackupError, Progress,

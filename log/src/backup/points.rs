@@ -324,7 +324,9 @@ impl Catalog {
 
         let mut next = self.newest.last_point;
         while let Some(last) = next.filter(|last| last.number >= oldest.number) {
-            let (first_number, first_time) = (last.range_number, last.range_time).max((oldest.number, oldest.ended));
+            // The first points of the oldest range may have expired.
+            let first_number = last.range_number.max(oldest.number);
+            let first_time = if last.range_number < oldest.number { oldest.ended } else { last.range_time };
             ranges.push(PointRange { first_number, first_time: Timestamp(first_time), last });
             next =
                 self.last_intact(oldest.number..=first_number - 1, damage).await?.and_then(|before| before.last_point);

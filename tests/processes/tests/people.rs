@@ -103,7 +103,8 @@ impl Club {
 
     /// Sends a request as an administrator. `key` is the idempotency key, unless it is empty.
     async fn ask(&self, method: &str, path: &str, key: &str, body: Option<Value>) -> HttpResponse {
-        let (key, body) = (Some(key).filter(|key| !key.is_empty()), body.map(|body| body.to_string().into()));
+        let key = Some(key).filter(|key| !key.is_empty());
+        let body = body.map(|body| body.to_string().into());
         self.http
             .send(0, &HttpRequest { method, path, key, body, ..HttpRequest::default() }, TEST_TIMEOUT)
             .await
@@ -208,7 +209,8 @@ async fn wait_for_copies(club: &Club) {
     assert!(call.contains("sealed1:") && !call.contains(MARKER), "{call}");
 
     let has_bounced = async || {
-        let (mails, letters) = (club.mails.lock().unwrap().clone(), club.run(0, "dead-letters list"));
+        let mails = club.mails.lock().unwrap().clone();
+        let letters = club.run(0, "dead-letters list");
         (mails.contains(&address_of("ada")) && letters.contains("bounced")).then_some(()).ok_or(mails + &letters)
     };
     club.cluster.wait_until("a mail and its dead letter", has_bounced).await;

@@ -121,7 +121,8 @@ fn sealed_value_opens_on_every_node_until_its_person_is_forgotten() {
     ServiceSim::seed(1).run(async |sim| {
         let cluster = start(sim).await;
         let (ada, again) = futures::join!(seal(&cluster, 1, "ada"), seal(&cluster, 2, "ada"));
-        let (ada, bob) = (ada.unwrap(), seal(&cluster, 3, "bob").await.unwrap());
+        let ada = ada.unwrap();
+        let bob = seal(&cluster, 3, "bob").await.unwrap();
         assert_eq!(again.as_ref(), Ok(&ada), "a retry at another node gives the same ciphertext");
         assert_ne!(ada.ciphertext(), bob.ciphertext());
         for node in 1..=3 {
@@ -168,7 +169,8 @@ fn cluster_without_the_service_says_how_to_add_it() {
 #[test]
 fn effect_and_projection_open_values_unless_they_are_forgotten() {
     ServiceSim::seed(4).run(async |sim| {
-        let (greeted, listed) = (Opened::default(), Opened::default());
+        let greeted = Opened::default();
+        let listed = Opened::default();
         let outside = greeted.clone();
         let greet = async move |job: Job<Greet>| -> EffectResult<Greet> {
             let address = job.people().open(&job.data.0).await?;
