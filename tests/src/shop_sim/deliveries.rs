@@ -197,7 +197,7 @@ impl Deliveries {
         for (receiver, id, outcome) in &receivers.received().calls {
             let wanted = (receiver.clone(), id.clone());
             match outcome {
-                Outcome::Skipped => unreachable!("no receiver answers this"),
+                Outcome::Skipped | Outcome::Lost => unreachable!("no receiver answers this"),
                 Outcome::Delivered => {
                     run.record(if taken.insert(wanted) {
                         TallyEvent::WebhookDelivered

@@ -15,7 +15,7 @@ use crate::{
     rules::{MakeCall, ReadEvents, Webhook, group_of_key, id_of},
 };
 use corduroy_log::{
-    Log, LogError, Record,
+    Log, LogError, PartitionId, Record, Timestamp,
     world::{self, Instant},
 };
 use corduroy_runtime::{
@@ -201,7 +201,11 @@ impl Functions {
         let is_expired = |max_age: u64, call: &Call| {
             max_age > 0 && job.time.0.saturating_sub(call.time) > max_age && group.failed == 0 && call.redriven == 0
         };
+        let log = services.log()?;
         let response = match (&subscription, &call) {
+            (Some(_), Some(call)) if is_lost(log, call) => {
+                no_call(Outcome::Lost, "a restore has lost the event".into())
+            }
             (Some(found), Some(call)) if is_expired(found.max_age, call) => no_call(Outcome::Expired, "too old".into()),
             (Some(found), Some(call)) => match self.request(services, found, call).await {
                 Ok(request) => (self.transport)(request).await,
@@ -269,6 +273,14 @@ fn record_missed(services: &Services, id: &str, missed: &Range, at: u64) -> Atte
 /// The time of the last restore of the cluster before an event with this log time.
 fn restore_before(log: &Log, time: u64) -> Option<u64> {
     log.restore_times().into_iter().map(|restore| restore.0).rfind(|restore| *restore <= time)
+}
+
+/// Whether the old cluster has queued this call for an event that its backup lacks.
+fn is_lost(log: &Log, call: &Call) -> bool {
+    let topic = log.topic(&call.topic).filter(|topic| [0, topic.id].contains(&call.topic_id));
+    let end =
+        topic.and_then(|topic| log.restored_end(PartitionId::new(topic.id, call.partition), Timestamp(call.time)));
+    end.is_some_and(|end| call.offset >= end)
 }
 
 /// The record of a call. `None`: another record has its position now.

@@ -38,7 +38,7 @@ impl CallMetrics {
         let counter = match response.outcome {
             Outcome::Delivered => &self.delivered,
             Outcome::Gone => &self.gone,
-            Outcome::Failed | Outcome::Expired | Outcome::Skipped => &self.failed,
+            Outcome::Failed | Outcome::Expired | Outcome::Skipped | Outcome::Lost => &self.failed,
         };
         counter.increment(1);
         self.seconds.record(began.elapsed());

@@ -2,7 +2,7 @@
 use super::{Transport, WebhookResponse};
 use crate::{
     proto::{self as pb, Cursor, Outcome, Status, command::Command, state::State},
-    rules::Webhook,
+    rules::{Webhook, group_of_key, id_of},
 };
 use corduroy_log::{
     NewRecord, NewTopic,
@@ -425,4 +425,39 @@ fn webhook_goes_back_to_the_end_of_a_restored_topic() {
         ids.sort();
         assert_eq!(ids, (1..5).map(|offset| format!("points-0-{offset}~{time}")).collect::<Vec<_>>());
     });
+}
+
+/// The old cluster had queued a call for an event that the backup lacks. A new event gets its offset and its key, and so its queue.
+#[test]
+fn call_for_an_event_lost_in_a_restore_delays_no_new_event() {
+    for ordered in [false, true] {
+        ServiceSim::seed(1).run(async |sim| {
+            let receiver = Receiver::new(sim, true);
+            let old = cluster(sim, &receiver, ordered).await;
+            set(&old, ID, Status::Paused).await;
+            let time = old.logs().log(1).expect("it runs").env().clock.now().0;
+            let call = pb::Call { topic: TOPIC.into(), time, ..pb::Call::default() };
+            let group = if ordered { group_of_key(&call, "ada") } else { id_of(&call) };
+            let report = pb::Report {
+                ranges: vec![pb::Range { topic: TOPIC.into(), partition: 0, from: 0, to: 1 }],
+                groups: vec![pb::GroupReport { group, calls: vec![call] }],
+                ..pb::Report::default()
+            };
+            command(&old, Command::Report(report)).await.expect("the report continues at the cursor");
+            old.logs().back_up(9).await.expect("the cluster runs");
+            (1..=3).for_each(|node| old.kill(node));
+
+            let restored = old.logs().restore(9, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
+            let new = old.start_restored(restored.expect("the backup is complete").cluster).await;
+            append(&new, "ada").await;
+            new.logs().resume_cluster().await;
+            set(&new, ID, Status::Active).await;
+            sim.sleep(RETRY[0] / 2).await;
+
+            let restored_at = new.logs().log(9).expect("it runs").restore_times()[0].0 / 1_000_000;
+            let ids = Vec::from_iter(receiver.calls().into_iter().map(|(id, _)| id));
+            assert_eq!(ids, [format!("points-0-0~{restored_at}")], "ordered: {ordered}");
+            assert_eq!(Vec::from_iter(new.aggregates::<Webhook>(9).await.into_keys()), [ID], "no call is pending");
+        });
+    }
 }

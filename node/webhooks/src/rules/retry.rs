@@ -120,6 +120,8 @@ pub(crate) fn tried(
             add_dead_letter(&subscription, key, call, group.failed, DeadLetterKind::Undeliverable, error, cx);
             give_up(key, result, subscription.ordered, cx)
         }
+        // No attempt could ever succeed, and a new event with the same offset or key waits behind this call.
+        (Outcome::Lost, _) => give_up(key, result, false, cx),
         (Outcome::Expired, _) => {
             let allowed = Duration::from_micros(subscription.max_age);
             let error = format!("event {} expired: it was older than {allowed:?}", id_of(call));
