@@ -8,6 +8,7 @@ use crate::{
     id::{NodeId, Offset, PartitionId},
     log::Log,
     peer::MemberList as _,
+    topic::PEOPLE_TOPIC,
 };
 use corduroy_proto::{
     Consistency, Timestamp,
@@ -62,11 +63,17 @@ impl Log {
     }
 
     /// Whether this cluster was restored, and not [resumed](Log::resume_cluster) since. While it is held, no retention deletes
-    /// records, and services execute nothing. Reads, appends and commits work.
+    /// records, and [services](Log::is_service_held) execute nothing. Reads, appends and commits work.
     ///
     /// A node that has a replica of a topic knows of the hold. It may learn of the end of the hold a moment late.
     pub fn is_held(&self) -> bool {
         self.controller().map.get().is_held
+    }
+
+    /// Whether the [hold](Log::is_held) stops a service. It stops all but [`PEOPLE_TOPIC`]: an operator must be able to repeat an
+    /// erasure that the backup lacked, before effects run again. That service has no sources, timers or effects.
+    pub fn is_service_held(&self, service: &str) -> bool {
+        self.is_held() && service != PEOPLE_TOPIC
     }
 
     /// As [`Log::is_held`], but asks a majority before it returns `true`.

@@ -3,7 +3,7 @@ use crate::codec::{
     Code, Error,
     messages::{Broker, RequestHeader, Topic},
 };
-use corduroy_log::{Leadership, Log, LogError, Member, NodeId, Partition, check_topic_name};
+use corduroy_log::{Leadership, Log, LogError, Member, NodeId, Partition, check_not_people, check_topic_name};
 use corduroy_runtime::{
     access::{AccessDenied, Right},
     groups,
@@ -75,8 +75,12 @@ impl Context {
         self.session.require(right, object).map_err(|denied| self.logged(code.because(denied)))
     }
 
+    /// Refuses a topic that the sender may not read. Nobody may read the keys of people.
     pub(crate) fn check_read(&self, topic: &str) -> Result<(), Error> {
-        self.session.entrance().check_read(topic).map_err(|error| self.topic_refusal(error))
+        self.session.entrance().check_read(topic).map_err(|error| self.topic_refusal(error))?;
+
+        // The log refuses these reads, too. But a fetch reports its errors with a code after which consumers retry for ever.
+        check_not_people(topic, "read").map_err(|error| self.logged(Code::TOPIC_AUTHORIZATION_FAILED.because(error)))
     }
 
     /// The error for a topic that the sender may not use.

@@ -9,7 +9,7 @@ use crate::{
         messages::*,
     },
 };
-use corduroy_log::{Log, NewRecord, Timestamp, testing::free_port};
+use corduroy_log::{Log, NewRecord, PEOPLE_TOPIC, Timestamp, testing::free_port};
 use corduroy_runtime::testing::LocalCluster;
 use std::time::Duration;
 use tokio::{
@@ -288,4 +288,94 @@ async fn group_begins_an_added_partition_at_offset_zero() {
         (response.error, only(response.topics).offset)
     };
     assert_eq!(at_leader(&log, fetched).await, (Code::NONE, 0));
+}
+
+/// The node has no cluster key, so the client has all rights of an administrator.
+#[tokio::test(flavor = "multi_thread")]
+async fn topic_of_the_keys_is_refused_even_for_an_administrator() {
+    timeout(Duration::from_secs(180), people_script()).await.unwrap();
+}
+
+async fn people_script() {
+    let config = || KafkaConfig { listen: free_port().unwrap(), advertise: None, auto_create_partitions: 1 };
+    let cluster = LocalCluster::with(1, move |node| config().add_to(node.people())).await.unwrap();
+    let node = cluster.node(1).unwrap();
+    let log = node.log();
+    let leads = || log.partition(PEOPLE_TOPIC, 0).is_ok_and(|partition| partition.leader_term().is_some());
+    while log.members()[0].kafka.is_empty() || !leads() {
+        sleep(PAUSE).await;
+    }
+
+    let people = node.services().people();
+    let address = "ada@example.com".to_owned();
+    let sealed = people.seal("ada", &address).await.unwrap();
+    let retention = log.topic(PEOPLE_TOPIC).unwrap().retention;
+
+    // The same client may create and delete another topic.
+    at_leader(&log, async |mut client| client.produce(7, 0, 1).await).await;
+    let (mut client, _) = Client::connect(&log, 1).await;
+    let names = vec![PEOPLE_TOPIC.into(), "T".into()];
+    let deleted = client.ask(DeleteTopics { names, ..Default::default() }).await;
+    assert_eq!(Vec::from_iter(deleted.topics.iter().map(|topic| topic.error)), [Code::INVALID_TOPIC, Code::NONE]);
+
+    check_keys_cannot_be_fetched(&mut client).await;
+    check_keys_cannot_be_appended(&mut client).await;
+    check_keys_cannot_be_altered(&mut client).await;
+
+    assert_eq!(log.topic(PEOPLE_TOPIC).unwrap().retention, retention);
+    assert_eq!(log.partition_count(PEOPLE_TOPIC), Some(1));
+    assert_eq!(log.partition(PEOPLE_TOPIC, 0).unwrap().info().end, 1);
+    assert_eq!(people.open(&sealed).await, Ok(Some(address)));
+}
+
+fn people_topic<P>(partition: P) -> Vec<Topic<P>> {
+    vec![Topic { name: PEOPLE_TOPIC.into(), partitions: vec![partition] }]
+}
+
+async fn check_keys_cannot_be_fetched(client: &mut Client) {
+    // Offset 0 has a key, and offset 1 is the end.
+    for offset in [0, 1] {
+        let topics = people_topic(FetchPartition { offset, max_bytes: 1000, ..Default::default() });
+        let fetched = only(client.ask(Fetch { max_bytes: 1000, topics, ..Default::default() }).await.topics);
+        assert_eq!(fetched.error, Code::TOPIC_AUTHORIZATION_FAILED, "offset {offset}");
+        assert!(fetched.records.is_empty(), "offset {offset}");
+    }
+
+    let topics = people_topic(OffsetQuery::default());
+    let found = only(client.ask(ListOffsets { topics, ..Default::default() }).await.topics);
+    assert_eq!(found.error, Code::TOPIC_AUTHORIZATION_FAILED);
+}
+
+async fn check_keys_cannot_be_appended(client: &mut Client) {
+    let mut records = Vec::new();
+    batch::encode(&[NewRecord::new("x").at(0, Timestamp(0))], None, usize::MAX, &mut records);
+    let topics = people_topic(ProducePartition { index: 0, records: records.into() });
+
+    let produced = only(client.ask(Produce { topics, ..Default::default() }).await.topics);
+    assert_protects_keys(produced.error, produced.text.as_deref());
+}
+
+async fn check_keys_cannot_be_altered(client: &mut Client) {
+    const TOPIC: i8 = 2;
+    const SET: i8 = 0;
+
+    let configs = vec![Config { name: "retention.ms".into(), value: Some("-1".into()) }];
+    let resources = vec![NewConfigs { kind: TOPIC, name: PEOPLE_TOPIC.into(), configs }];
+    let replaced = client.ask(AlterConfigs { resources, only_validates: false }).await.resources.remove(0);
+    assert_protects_keys(replaced.error, replaced.text.as_deref());
+
+    let changes = vec![ConfigChange { name: "retention.ms".into(), operation: SET, value: Some("-1".into()) }];
+    let resources = vec![ConfigChanges { kind: TOPIC, name: PEOPLE_TOPIC.into(), changes }];
+    let changed = client.ask(IncrementalAlterConfigs { resources, only_validates: false }).await.resources.remove(0);
+    assert_protects_keys(changed.error, changed.text.as_deref());
+
+    let topics = vec![TopicToGrow { name: PEOPLE_TOPIC.into(), total: 2, assignments: None }];
+    let grown = client.ask(CreatePartitions { topics, ..Default::default() }).await.topics.remove(0);
+    assert_protects_keys(grown.error, grown.text.as_deref());
+}
+
+#[track_caller]
+fn assert_protects_keys(error: Code, text: Option<&str>) {
+    assert!([Code::TOPIC_AUTHORIZATION_FAILED, Code::INVALID_TOPIC].contains(&error), "{error:?}: {text:?}");
+    assert!(text.is_some_and(|text| text.contains("keys of personal data")), "{text:?}");
 }

@@ -7,7 +7,7 @@ use corduroy_log::{
 };
 use corduroy_runtime::{
     Node, Registry,
-    calls::Services,
+    calls::{CommandError, Services},
     people::{People, PeopleError, Sealed},
     projection::{Batch, Projection, ProjectionError, RunsOn},
     service::{Aggregate, Decide, Effect, EffectResult, Job, Raw, Refusal, Sources, Start, contract},
@@ -16,8 +16,11 @@ use corduroy_runtime::{
 use corduroy_tests::forensics::{Files, Key};
 use serde::{Deserialize, Serialize};
 use std::{
-    future::ready,
-    sync::{Arc, Mutex},
+    future::{pending, ready},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -433,6 +436,54 @@ fn held_cluster_opens_values_and_keeps_erasures() {
         let node = held.logs().running()[0];
         assert_eq!(open(&held, node, &ada).await, Ok(Some(ADDRESS.into())));
         assert_eq!(open(&held, node, &bob).await, Ok(None));
+    });
+}
+
+/// The backup has a pending effect for Ada, and lacks her erasure.
+#[test]
+fn held_cluster_forgets_a_person_before_effects_run_again() {
+    ServiceSim::seed(13).run(async |sim| {
+        let greeted = Opened::default();
+        let is_mail_up = Arc::new(AtomicBool::new(false));
+        let outside = greeted.clone();
+        let answers = is_mail_up.clone();
+        let greet = async move |job: Job<Greet>| -> EffectResult<Greet> {
+            if !answers.load(Ordering::Relaxed) {
+                pending::<()>().await;
+            }
+            let address = job.people().open(&job.data.0).await?;
+            outside.lock().unwrap().push(address);
+            Ok(Command::Greeted)
+        };
+        let old = sim.cluster(3, move |node| node.people_with(KEEP).service(Members).effect(greet.clone())).await;
+
+        let ada = seal(&old, 1, "ada").await.unwrap();
+        let join = Command::Join(ada.clone());
+        old.command::<Members>("ada", &join).await.unwrap();
+        old.logs().back_up(9).await.unwrap();
+        forget(&old, 1, "ada").await;
+        (1..=3).for_each(|node| old.kill(node));
+        is_mail_up.store(true, Ordering::Relaxed);
+
+        let restored = old.logs().restore(9, RestoreSource::Backup(SimCluster::BACKUP_DIR.into()), &[]).await;
+        let held = old.start_restored(restored.unwrap().cluster).await;
+        let node = held.logs().running()[0];
+        assert_eq!(open(&held, node, &ada).await, Ok(Some(ADDRESS.into())), "the backup lacks the erasure");
+
+        forget(&held, node, "ada").await;
+        assert_eq!(open(&held, node, &ada).await, Ok(None));
+
+        // Other services and the retention of the keys still wait for the resume.
+        let first_offset = || held.logs().log(node).unwrap().partition(PEOPLE_TOPIC, 0).unwrap().info().start;
+        sim.sleep(4 * KEEP).await;
+        assert!(matches!(held.command::<Members>("ada", &join).await, Err(CommandError::Held)));
+        assert!(greeted.lock().unwrap().is_empty(), "an effect has run during the hold");
+        assert_eq!(first_offset(), 0);
+
+        held.logs().resume_cluster().await;
+        sim.sleep(6 * KEEP).await;
+        assert_eq!(*greeted.lock().unwrap(), [None::<String>]);
+        assert!(first_offset() > 0, "the retention has not deleted the key");
     });
 }
 

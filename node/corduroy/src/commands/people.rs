@@ -23,7 +23,7 @@ Examples:
 
 JSON: {\"id\",\"forgottenAt\",\"checkedAt\",\"isKeyGone\",\"nodes\":[{\"node\",\"key\"}],\"removedNodes\",\
 \"backups\":[{\"destination\",\"isContinuous\",\"asOf\",\"key\"}]}. key is stored or gone. It is unknown for a node that does not answer, and \
-restorable for a backup that has not recorded the erasure.")]
+for the continuous backup of a held cluster. It is restorable for a backup that has not recorded the erasure.")]
 pub(super) struct Args {
     #[command(flatten)]
     http: HttpArgs,
@@ -37,6 +37,9 @@ enum Command {
     ///
     /// This cannot be undone, and the id cannot be used again. It needs the right admin. With a continuous backup, the command waits until
     /// that has recorded the erasure. It exits with 4 if that takes too long: the person is forgotten, but a restore would bring them back.
+    ///
+    /// It also works in a held cluster. A continuous backup records the erasure only after `cluster resume`, so the command then exits
+    /// with 4 at once.
     Forget {
         /// Id of the person, as the program passes it to `seal`.
         id: String,
@@ -102,7 +105,7 @@ async fn forget(
     let mut report = cluster.ask(&Request::post(PEOPLE).at(id).at("forget")).await?;
     let acknowledged = report.checked_at.clone();
     let began = Instant::now();
-    while !report.backups_behind(&acknowledged).is_empty() && began.elapsed() < wait {
+    while !report.awaits_resume() && !report.backups_behind(&acknowledged).is_empty() && began.elapsed() < wait {
         tokio::time::sleep(POLL_INTERVAL).await;
         // The person is forgotten already, so a failed question only prolongs the wait.
         report = cluster.show(id).await.unwrap_or(report);
@@ -111,6 +114,13 @@ async fn forget(
     print(&report, format)?;
     match report.backups_behind(&acknowledged).join(", ") {
         behind if behind.is_empty() => Ok(()),
+        behind if report.awaits_resume() => Err(Failure::new(
+            exit::UNKNOWN_OUTCOME,
+            format!(
+                "person {id:?} is forgotten, but the cluster is held: {behind} records the erasure only after `corduroy cluster \
+                 resume`. Repeat this command then"
+            ),
+        )),
         behind => Err(Failure::new(
             exit::UNKNOWN_OUTCOME,
             format!(
@@ -170,6 +180,9 @@ fn describe_node(verdict: NodeVerdict) -> &'static str {
 
 fn describe_backup(verdict: BackupVerdict) -> &'static str {
     match verdict {
+        BackupVerdict::Unknown => {
+            "unknown: a held cluster writes no backup, and knows nothing of it until `cluster resume`"
+        }
         BackupVerdict::Restorable => "has not recorded the erasure yet: a restore would bring the person back",
         BackupVerdict::Stored => "no restore brings the person back, but the key is still stored",
         BackupVerdict::Gone => "gone",

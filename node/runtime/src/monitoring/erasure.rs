@@ -73,6 +73,8 @@ pub struct BackupKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum BackupVerdict {
+    /// The cluster is held. Until `cluster resume` it writes no continuous backup, and knows nothing of it.
+    Unknown,
     /// It has not recorded the erasure yet: a restore would bring the person back.
     Restorable,
     /// No restore brings the person back, but the key is still stored.
@@ -86,6 +88,8 @@ pub enum BackupVerdict {
 pub(crate) struct BackupFacts {
     pub destination: String,
     pub is_continuous: bool,
+    /// The cluster neither writes nor reads this backup before it is resumed.
+    pub awaits_resume: bool,
     /// The backup has everything that was acknowledged before this time.
     pub as_of: Timestamp,
     /// For each partition of `_people`: the backup has no record below this offset, and its base is not older. Empty: not known.
@@ -94,12 +98,18 @@ pub(crate) struct BackupFacts {
 
 impl BackupFacts {
     fn unknown(destination: &str, is_continuous: bool) -> Self {
-        BackupFacts { destination: destination.into(), is_continuous, as_of: Timestamp(0), key_starts: Vec::new() }
+        BackupFacts {
+            destination: destination.into(),
+            is_continuous,
+            awaits_resume: false,
+            as_of: Timestamp(0),
+            key_starts: Vec::new(),
+        }
     }
 }
 
-/// The facts of each backup destination that the nodes know of.
-pub(crate) fn backup_facts(diagnostics: &Diagnostics) -> Vec<BackupFacts> {
+/// The facts of each backup destination that the nodes know of. `is_held`: the cluster was restored, and is not resumed yet.
+pub(crate) fn backup_facts(diagnostics: &Diagnostics, is_held: bool) -> Vec<BackupFacts> {
     let mut facts = BTreeMap::<&str, BackupFacts>::new();
     for run in diagnostics.backups.iter().rev() {
         // A run that has not completed may have copied keys, but promises nothing.
@@ -115,6 +125,7 @@ pub(crate) fn backup_facts(diagnostics: &Diagnostics) -> Vec<BackupFacts> {
         let lacks_keys = backup.skipped.iter().any(|partition| partition.starts_with(PEOPLE_TOPIC));
         let as_of = backup.as_of.as_deref().filter(|_| backup.node.is_some() && !lacks_keys).and_then(parse_time);
         let known = BackupFacts {
+            awaits_resume: is_held,
             as_of: as_of.unwrap_or_default(),
             key_starts: backup.key_starts.clone(),
             ..BackupFacts::unknown(&backup.destination, true)
@@ -125,7 +136,9 @@ pub(crate) fn backup_facts(diagnostics: &Diagnostics) -> Vec<BackupFacts> {
 }
 
 fn backup_verdict(backup: &BackupFacts, erasure: &Erasure) -> BackupVerdict {
-    if backup.key_starts.get(erasure.partition as usize).is_some_and(|start| *start > erasure.offset) {
+    if backup.awaits_resume {
+        BackupVerdict::Unknown
+    } else if backup.key_starts.get(erasure.partition as usize).is_some_and(|start| *start > erasure.offset) {
         BackupVerdict::Gone
     } else if backup.as_of >= erasure.time + ACKNOWLEDGED_AFTER {
         BackupVerdict::Stored
@@ -194,12 +207,17 @@ impl PersonReport {
     /// [`PersonReport::checked_at`] of a report in which the person was forgotten.
     pub fn backups_behind(&self, acknowledged: &str) -> Vec<&str> {
         let is_behind = |backup: &&BackupKey| match backup.key {
-            BackupVerdict::Restorable => true,
+            BackupVerdict::Unknown | BackupVerdict::Restorable => true,
             BackupVerdict::Stored => parse_time(&backup.as_of) < parse_time(acknowledged),
             BackupVerdict::Gone => false,
         };
         let continuous = self.backups.iter().filter(|backup| backup.is_continuous);
         continuous.filter(is_behind).map(|backup| backup.destination.as_str()).collect()
+    }
+
+    /// Whether a backup can record the erasure only after `cluster resume`. Waiting for it does not help then.
+    pub fn awaits_resume(&self) -> bool {
+        self.backups.iter().any(|backup| backup.key == BackupVerdict::Unknown)
     }
 }
 
@@ -215,6 +233,7 @@ fn show_time(time: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::monitoring::status::ContinuousBackup;
 
     const ERASURE: Erasure = Erasure { partition: 1, offset: 7, time: at(100), created: at(50) };
 
@@ -226,6 +245,7 @@ mod tests {
         BackupFacts {
             destination: "s3://b".into(),
             is_continuous: true,
+            awaits_resume: false,
             as_of: at(as_of),
             key_starts: key_starts.into(),
         }
@@ -267,5 +287,39 @@ mod tests {
         let is_behind = |facts| !report(&[], vec![facts]).backups_behind(&show_time(at(120))).is_empty();
         assert_eq!([99, 119, 120].map(|as_of| is_behind(backup(as_of, &[]))), [true, true, false]);
         assert!(!is_behind(BackupFacts { is_continuous: false, ..backup(99, &[]) }));
+    }
+
+    /// The nodes have the settings of a continuous backup, and know of no restore point.
+    fn without_point() -> Diagnostics {
+        let backup = ContinuousBackup {
+            destination: "s3://b".into(),
+            every_seconds: 10.0,
+            as_of: None,
+            age_seconds: None,
+            node: None,
+            failure: None,
+            bytes: 0,
+            skipped: Vec::new(),
+            key_starts: Vec::new(),
+        };
+        Diagnostics { continuous_backup: Some(backup), ..Diagnostics::default() }
+    }
+
+    #[test]
+    fn continuous_backup_is_unknown_only_while_the_cluster_is_held() {
+        for (is_held, expected) in [(true, BackupVerdict::Unknown), (false, BackupVerdict::Restorable)] {
+            let person = report(&[&[0, 8]], backup_facts(&without_point(), is_held));
+
+            assert_eq!(person.backups[0].key, expected);
+            assert_eq!(person.awaits_resume(), is_held);
+            assert_eq!(person.backups_behind(&show_time(at(120))), ["s3://b"]);
+            assert!(!person.is_key_gone);
+        }
+    }
+
+    #[test]
+    fn held_cluster_without_a_continuous_backup_awaits_no_resume() {
+        let person = report(&[&[0, 8]], backup_facts(&Diagnostics::default(), true));
+        assert!(!person.awaits_resume());
     }
 }

@@ -64,7 +64,7 @@ impl ServiceJson {
         let partitions = count_partitions(call, name)?;
         let state = match log.stopped_partitions(name) {
             _ if log.is_paused(name) => "paused",
-            _ if log.is_held() => "held",
+            _ if log.is_service_held(name) => "held",
             0 => "running",
             stopped if stopped < partitions => "partly-stopped",
             _ => "stopped",

@@ -159,7 +159,7 @@ impl Timer {
             Some(effect) => Content::of_effect(&effect.name, &timer.command),
             None => call.services().decoder(at.service).command(&timer.command),
         };
-        let is_running = !log.is_held() && !log.is_paused(at.service);
+        let is_running = !log.is_service_held(at.service) && !log.is_paused(at.service);
         let in_progress = timer.effect.is_some() && timer.due <= call.now().0 && is_running;
 
         let timer = Timer {

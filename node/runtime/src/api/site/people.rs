@@ -75,6 +75,8 @@ async fn find_places(call: &Call, now: Timestamp) -> Result<KeyPlaces, Problem> 
         members.extend(report.status.as_ref().map(|status| (status.node, report.erased_key_offsets.clone())));
     }
 
-    let backups = backup_facts(&ClusterReport::from_reports(reports, now.0).diagnostics);
+    // This node has just read the cluster map. Another one may still report a hold that has ended.
+    let diagnostics = ClusterReport::from_reports(reports, now.0).diagnostics;
+    let backups = backup_facts(&diagnostics, log.is_held());
     Ok(KeyPlaces { members, removed: log.removed_nodes(), backups })
 }

@@ -1,5 +1,6 @@
 //! Receives a command at the node that leads its partition: checks the sender's rights, queues the command for the leader loop, and
-//! waits for the answer. A *held* cluster (restored from a backup, and not resumed yet) refuses all commands.
+//! waits for the answer. A *held* cluster (restored from a backup, and not resumed yet) refuses the commands of
+//! [held services](Log::is_service_held).
 use super::{ServiceHost, unavailable};
 use crate::{
     engine::leader::{LeaderMessage, MAX_WAITING_COMMANDS},
@@ -36,7 +37,7 @@ impl ServiceHost {
             return refused(refusal);
         }
         // Boxed, because this future is large and rarely needed.
-        if log.is_held() && Box::pin(log.confirm_held()).await.unwrap_or(true) {
+        if log.is_service_held(service) && Box::pin(log.confirm_held()).await.unwrap_or(true) {
             return pb::ServiceAnswer { outcome: Some(Outcome::Held(true)) };
         }
 

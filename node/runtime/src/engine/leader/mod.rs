@@ -262,7 +262,7 @@ async fn lead_term(
         appends_refused: None,
         shortage: None,
         is_paused: false,
-        is_held: log.is_held(),
+        is_held: log.is_service_held(replica.service.info().name),
         holds_retention: false,
         checked_at: now,
         time,
@@ -354,7 +354,7 @@ struct Leader<'a> {
     /// Events and timers are not executed, because the service is paused, or appends are refused. The latter does not count while this
     /// partition may use the disk's reserve to catch up with a source, so that retention can delete the records of that source.
     is_paused: bool,
-    /// The cluster was restored, and is not resumed yet. The leader reads no source, and writes nothing. No command reaches it.
+    /// The hold of a restored cluster stops this service. The leader reads no source, and writes nothing. No command reaches it.
     is_held: bool,
     /// Whether a source has a retention limit. Its records are deleted only after this partition has read them.
     holds_retention: bool,
@@ -561,7 +561,7 @@ impl Leader<'_> {
             return Err(TermEnd("the service was just paused or resumed".into()));
         }
         if self.is_held {
-            if self.log.is_held() {
+            if self.log.is_service_held(self.replica.service.info().name) {
                 return Ok(false);
             }
             self.is_held = false;

@@ -348,7 +348,8 @@ fn partition_mismatches(log: &Log, registry: &Registry) -> Vec<v1::PartitionMism
 /// `cluster resume`: services execute nothing, and no records are deleted.
 fn hold(log: &Log, registry: &Registry) -> v1::Hold {
     let mut work = Vec::new();
-    for host in registry.enabled_services().filter_map(|name| registry.host(name)) {
+    let held = registry.enabled_services().filter(|name| log.is_service_held(name));
+    for host in held.filter_map(|name| registry.host(name)) {
         let due = host.due_work().into_iter();
         work.extend(due.map(|due| v1::HeldWork {
             service: host.name().into(),
