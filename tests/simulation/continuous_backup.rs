@@ -8,7 +8,7 @@ use crate::simulation::{
 };
 use bytes::Bytes;
 use corduroy_log::{
-    Consistency, Log, NewRecord, NewTopic, NodeId, Offset, PartitionId, Retention, Timestamp,
+    CLUSTER_TOPIC, Consistency, Log, NewRecord, NewTopic, NodeId, Offset, PartitionId, Retention, Timestamp,
     backup::{
         BackupError, BackupKey, BackupOptions, BackupStatus, ClusterBackup, Location, PointQuery, Repository,
         RestoreSource, list_points,
@@ -18,7 +18,7 @@ use corduroy_log::{
 };
 use std::{
     collections::BTreeMap,
-    ops::RangeInclusive,
+    ops::{Range, RangeInclusive},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -309,6 +309,43 @@ fn damaged_increment_leaves_the_points_before_it() {
 }
 
 #[test]
+fn missing_increment_is_a_gap_until_the_next_full_backup() {
+    let sim = Sim::seed(2);
+    sim.run(async {
+        let setup = Setup::with_topic(&sim, NewTopic::new(TOPIC, 1), 120 * SECOND).await;
+        append(&setup.cluster, TOPIC, 0..10).await;
+        setup.await_point().await;
+        let intact = setup.ranges().await;
+        let last_intact = setup.names_in("increments").pop().unwrap();
+        for records in [10..20, 20..30] {
+            append(&setup.cluster, TOPIC, records).await;
+            setup.await_point().await;
+        }
+
+        let missing = setup.names_in("increments").into_iter().find(|name| *name > last_intact).unwrap();
+        let complaint = format!("sim://bucket/{missing} is missing");
+        setup.store.set_object(&missing, None);
+        let broken = setup.list().await.pop().unwrap();
+        assert_eq!(broken.ranges, intact);
+        assert_eq!(broken.problems, [complaint.as_str()]);
+
+        // The next cleaning is due within a minute, and causes a full backup.
+        sim.sleep(90 * SECOND).await;
+        setup.destroy();
+        let requests = setup.store.requests();
+        let repaired = setup.list().await.pop().unwrap();
+        assert!(setup.store.requests() - requests <= 6, "the list reads only a few objects");
+        assert!(repaired.problems.is_empty(), "{repaired:?}");
+        assert_eq!(repaired.warnings, [complaint.as_str()]);
+
+        let [before, after] = &repaired.ranges[..] else { panic!("expected one gap: {repaired:?}") };
+        assert_eq!(*before, intact[0]);
+        check_records(&setup.restore(Some(*before.end())).await.unwrap().cluster, VAULT, TOPIC, 10).await;
+        check_records(&setup.restore(Some(*after.start())).await.unwrap().cluster, VAULT, TOPIC, 30).await;
+    });
+}
+
+#[test]
 fn backup_whose_objects_were_deleted_copies_everything_again() {
     let sim = Sim::seed(3);
     sim.run(async {
@@ -439,6 +476,102 @@ fn lost_partition_does_not_stop_the_backup_of_the_others() {
         assert!(summary.warnings[0].starts_with("table/0 ends at offset 5"), "{summary:?}");
         check_records(&cluster, VAULT, TOPIC, 20).await;
     });
+}
+
+/// Partitions of the topic in the test of a cut link. Each node leads one.
+const PARTITIONS: u32 = 3;
+
+/// The node that copies is cut off from the leader of a partition, and the third node reaches both. A detour through that node hides
+/// the cut. Without one, the copier's own replica stays behind, so it must read the end and the entries from the third node.
+#[test]
+fn backup_continues_while_the_link_to_a_leader_stays_cut() {
+    for has_detour in [true, false] {
+        let sim = Sim::seed(12);
+        sim.run(back_up_during_a_cut(&sim, has_detour));
+    }
+}
+
+async fn back_up_during_a_cut(sim: &Sim, has_detour: bool) {
+    const ROUND: Offset = 30;
+    const END: Offset = 8 * ROUND;
+
+    let setup = Setup::with_topic(sim, NewTopic::new(TOPIC, PARTITIONS), DAY).await;
+    let cluster = &setup.cluster;
+    append_without_skips(&setup, 0..ROUND).await;
+    // Leaders go to their preferred nodes after a start.
+    sim.sleep(10 * SECOND).await;
+    setup.await_point().await;
+
+    let copier = setup.copier();
+    let is_led_elsewhere = |partition: &u32| cluster.leader(TOPIC, *partition) != Some(copier);
+    let partition = (0..PARTITIONS).find(is_led_elsewhere).expect("the leaders are spread over the nodes");
+    let leader = cluster.await_leader(TOPIC, partition).await;
+    let third = (1..=3).find(|node| ![copier, leader].contains(node)).unwrap();
+
+    if !has_detour {
+        sim.block_detours();
+    }
+    sim.cut(copier, leader);
+
+    for first in (ROUND..END).step_by(ROUND as usize) {
+        let began = setup.now();
+        append_without_skips(&setup, first..first + ROUND).await;
+        setup.await_point().await;
+
+        let status = setup.status().unwrap();
+        let last = status.last.unwrap();
+        assert_eq!(status.failure, None, "detour: {has_detour}");
+        assert!(last.point > began && last.skipped.is_empty(), "detour: {has_detour}: {last:?}");
+        assert_eq!(setup.copier(), copier, "detour: {has_detour}");
+        assert_eq!(cluster.leader(CLUSTER_TOPIC, 0), Some(copier), "detour: {has_detour}");
+        assert_eq!(cluster.leader(TOPIC, partition), Some(leader), "detour: {has_detour}");
+    }
+
+    let log = cluster.log(copier).unwrap();
+    let own_end = log.partition(TOPIC, partition).unwrap().info().end;
+    assert!(
+        sim.link_stats(copier, leader).held > 0 && sim.link_stats(leader, copier).held > 0,
+        "the cut had no effect"
+    );
+    assert_eq!(log.detours().get(&leader).copied(), has_detour.then_some(third));
+    assert_eq!(own_end, if has_detour { END } else { ROUND }, "only a detour brings records to the copier's replica");
+    drop(log);
+
+    setup.destroy();
+    assert_eq!(setup.ranges().await.len(), 1, "the cut is no gap");
+    let RestoredCluster { cluster: restored, summary } = setup.restore(None).await.unwrap();
+    assert!(summary.warnings.is_empty(), "{summary:?}");
+    check_all_partitions(&restored, END).await;
+}
+
+/// Appends each offset as a record to all partitions. Asserts that no restore point skips a partition meanwhile.
+async fn append_without_skips(setup: &Setup, offsets: Range<Offset>) {
+    for offset in offsets {
+        for partition in 0..PARTITIONS {
+            let ack = setup.cluster.append(TOPIC, partition, vec![NewRecord::new(offset.to_string())]).await.unwrap();
+            assert_eq!(ack.first_offset, offset);
+        }
+        setup.sim().sleep(SECOND / 10).await;
+
+        let last = setup.status().and_then(|status| status.last);
+        assert!(last.as_ref().is_none_or(|last| last.skipped.is_empty()), "{last:?}");
+    }
+}
+
+/// Checks that a restored cluster has exactly the records of [`append_without_skips`] below `end`.
+async fn check_all_partitions(restored: &SimCluster, end: Offset) {
+    restored.ready().await;
+    let expected = Vec::from_iter((0..end).map(|offset| Bytes::from(offset.to_string())));
+
+    for partition in 0..PARTITIONS {
+        let read = async move |log: Log| {
+            let replica = log.partition(TOPIC, partition).unwrap();
+            replica.read(0, u64::MAX, u32::MAX, Consistency::Linearizable).await.unwrap().records
+        };
+        let records = restored.on(VAULT, read).await.unwrap();
+        let values = Vec::from_iter(records.into_iter().map(|record| record.value));
+        assert_eq!(values, expected, "partition {partition}");
+    }
 }
 
 #[test]

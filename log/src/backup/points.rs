@@ -2,6 +2,9 @@
 //!
 //! Each increment names the last point up to it, and the first point of that point's *range*: the points that follow each other without a
 //! gap. So the list takes one read for each range, and a binary search finds a time within one.
+//!
+//! A point needs all increments since its full backup. The list leaves out the points that lack one, which takes one more read for each
+//! cut. A restore still finds those points, so that it can name the missing object or go on without it.
 use super::{
     BackupError,
     objects::{Objects, Repository, increment_name},
@@ -13,7 +16,7 @@ use corduroy_proto::{
     Timestamp,
     v1::{self as pb, BackupIncrement},
 };
-use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf, time::Duration};
 
 /// Names a restore point. A [`Repository`] or a path converts to its newest one.
 #[derive(Clone, Debug)]
@@ -65,8 +68,11 @@ pub struct ClusterBackup {
     pub keep: Duration,
     /// Approximate bytes that a restore of the newest point downloads.
     pub bytes: u64,
-    /// The objects that could not be read, each as a sentence. Most objects are not read for a list.
+    /// The missing or unreadable objects, each as a sentence, if a restore of the newest point in the repository fails because of this
+    /// backup. Most objects are not read for a list.
     pub problems: Vec<String>,
+    /// The same, if only older points are lost.
+    pub warnings: Vec<String>,
 }
 
 /// Lists the restore points of each cluster in a repository. The cluster with the newest point is last.
@@ -86,8 +92,16 @@ pub async fn list_points(repository: &Repository, env: &Env) -> Result<Vec<Clust
         keep: Duration::ZERO,
         bytes: 0,
         problems: vec![error.to_string()],
+        warnings: Vec::new(),
     });
-    Ok(unreadable.chain(readable.into_iter().map(Catalog::into_listing)).collect())
+    let mut listings: Vec<ClusterBackup> = unreadable.collect();
+
+    let newest = readable.last().map(|catalog| catalog.objects.cluster);
+    for catalog in readable {
+        let is_newest = Some(catalog.objects.cluster) == newest;
+        listings.push(catalog.into_listing(is_newest).await?);
+    }
+    Ok(listings)
 }
 
 /// Finds the point that a restore would choose. `skips_damage`: as [`RestoreRequest::truncate_damaged`](super::RestoreRequest).
@@ -148,7 +162,7 @@ impl ChosenPoint {
 
         let successor = last_successor(catalog, &readable);
         warnings.extend(fork_warning(successor, &readable));
-        warnings.extend(catalog.problems.iter().map(|problem| format!("{problem}, and was skipped")));
+        warnings.extend(catalog.damaged.values().map(|problem| format!("{problem}, and was skipped")));
         Ok(ChosenPoint {
             objects: catalog.objects.clone(),
             increment: catalog.objects.increment(point.number).await?,
@@ -270,9 +284,12 @@ struct Catalog {
     newest: BackupIncrement,
     /// Oldest first.
     ranges: Vec<PointRange>,
-    /// The damaged increments that were skipped.
-    problems: Vec<String>,
+    /// The errors of the damaged increments that were skipped, by number.
+    damaged: BTreeMap<u64, String>,
 }
+
+/// The errors of increments that cannot be read, by number.
+type Damage = BTreeMap<u64, BackupError>;
 
 /// Points that follow each other without a gap.
 #[derive(Clone, Copy)]
@@ -285,40 +302,49 @@ struct PointRange {
 impl Catalog {
     async fn open(objects: Objects, skips_damage: bool) -> Result<Self, BackupError> {
         let numbers = objects.increment_numbers().await?;
-        let mut catalog =
-            Catalog { objects, numbers, newest: BackupIncrement::default(), ranges: Vec::new(), problems: Vec::new() };
+        let mut catalog = Catalog {
+            objects,
+            numbers,
+            newest: BackupIncrement::default(),
+            ranges: Vec::new(),
+            damaged: BTreeMap::new(),
+        };
 
-        let mut damage = Vec::new();
+        let mut damage = Damage::new();
         catalog.newest = catalog.last_intact(1..=u64::MAX, &mut damage).await?.unwrap_or_default();
-        if !skips_damage && !damage.is_empty() {
+        if !skips_damage && let Some((_, error)) = damage.pop_last() {
             let advice = "It is the newest increment. With --truncate-damaged the restore goes on without it, and people who were \
                           forgotten in its last seconds come back";
-            return Err(damage.remove(0).with_advice(advice));
+            return Err(error.with_advice(advice));
         }
 
         catalog.ranges = catalog.read_ranges(&mut damage).await?;
-        catalog.problems = damage.iter().map(ToString::to_string).collect();
+        catalog.add_damage(damage);
         Ok(catalog)
+    }
+
+    fn add_damage(&mut self, damage: Damage) {
+        self.damaged.extend(damage.into_iter().map(|(number, error)| (number, error.to_string())));
     }
 
     /// The last of these increments that can be read. Adds the errors of later ones to `damage`.
     async fn last_intact(
         &self,
         numbers: RangeInclusive<u64>,
-        damage: &mut Vec<BackupError>,
+        damage: &mut Damage,
     ) -> Result<Option<BackupIncrement>, BackupError> {
         let end = self.numbers.partition_point(|number| number <= numbers.end());
         let start = self.numbers.partition_point(|number| number < numbers.start()).min(end);
         for number in self.numbers[start..end].iter().rev() {
             match self.objects.increment(*number).await {
-                Err(error) if error.is_damage() => damage.push(error),
+                Err(error) if error.is_damage() => drop(damage.insert(*number, error)),
                 increment => return increment.map(Some),
             }
         }
         Ok(None)
     }
 
-    async fn read_ranges(&self, damage: &mut Vec<BackupError>) -> Result<Vec<PointRange>, BackupError> {
+    async fn read_ranges(&self, damage: &mut Damage) -> Result<Vec<PointRange>, BackupError> {
         let mut ranges = Vec::new();
         let Some(oldest) = self.newest.fulls.iter().find_map(|full| full.first_point) else { return Ok(ranges) };
 
@@ -365,7 +391,7 @@ impl Catalog {
         let mut found = None;
         while low < high {
             let middle = low.midpoint(high);
-            match self.last_intact(low..=middle, &mut Vec::new()).await? {
+            match self.last_intact(low..=middle, &mut Damage::new()).await? {
                 Some(later) if later.last_point.is_some_and(|point| Timestamp(point.ended) > at) => high = later.number,
                 earlier => {
                     found = earlier.and_then(|earlier| earlier.last_point).or(found);
@@ -417,20 +443,76 @@ impl Catalog {
         BackupError::Refused(format!("{} has no restore point: its first backup is not complete", self.objects.url("")))
     }
 
-    fn into_listing(self) -> ClusterBackup {
-        let restored_at = self.newest.cluster.as_ref().map(|cluster| Timestamp(cluster.restored_at));
-        let first = self.ranges.first().map_or(u64::MAX, |range| range.first_number);
-        let missing = (first..=self.newest.number).find(|number| self.numbers.binary_search(number).is_err());
-        let missing = missing.map(|number| BackupError::Missing(self.objects.url(&increment_name(number))));
+    /// The increments that the store lacks although a point needs them, in ascending order.
+    fn missing_numbers(&self) -> Vec<u64> {
+        let Some(oldest) = self.newest.fulls.iter().find(|full| full.first_point.is_some()) else { return Vec::new() };
+        (oldest.number + 1..=self.newest.number).filter(|number| self.numbers.binary_search(number).is_err()).collect()
+    }
 
-        ClusterBackup {
+    /// The ranges without the points that need a missing increment, or one that is known to be damaged.
+    async fn restorable_ranges(&self, missing: &[u64], damage: &mut Damage) -> Result<Vec<PointRange>, BackupError> {
+        let mut ranges = self.ranges.clone();
+        for (index, full) in self.newest.fulls.iter().enumerate() {
+            let unusable = missing.iter().chain(self.damaged.keys()).copied();
+            let Some(first_lost) = unusable.filter(|number| *number > full.number).min() else { continue };
+
+            // The points are lost up to the first one of a later full backup.
+            let next_start = self.newest.fulls[index + 1..].iter().find_map(|later| later.first_point);
+            let lost_end = next_start.map_or(u64::MAX, |point| point.number);
+
+            for range in std::mem::take(&mut ranges) {
+                if first_lost.max(range.first_number) >= lost_end || range.last.number < first_lost {
+                    ranges.push(range);
+                    continue;
+                }
+
+                let before = self.last_intact(range.first_number..=first_lost - 1, damage).await?;
+                let before = before.and_then(|increment| increment.last_point);
+                ranges.extend(before.map(|last| PointRange { last, ..range }));
+
+                if let Some(first) = next_start.filter(|point| point.number <= range.last.number) {
+                    ranges.push(PointRange { first_number: first.number, first_time: Timestamp(first.ended), ..range });
+                }
+            }
+        }
+        Ok(ranges)
+    }
+
+    /// `numbers`: missing increments that follow each other. Never empty.
+    fn describe_missing(&self, numbers: &[u64]) -> String {
+        let first = BackupError::Missing(self.objects.url(&increment_name(numbers[0])));
+        match numbers {
+            [_, .., last] => format!("{first}, and so are the increments up to number {last}"),
+            _ => first.to_string(),
+        }
+    }
+
+    /// `is_newest`: no other cluster in the repository has a newer point.
+    async fn into_listing(mut self, is_newest: bool) -> Result<ClusterBackup, BackupError> {
+        let missing = self.missing_numbers();
+        let mut damage = Damage::new();
+        let ranges = self.restorable_ranges(&missing, &mut damage).await?;
+        self.add_damage(damage);
+
+        let mut warnings: Vec<String> = self.damaged.values().cloned().collect();
+        warnings.extend(missing.chunk_by(|a, b| *a + 1 == *b).map(|numbers| self.describe_missing(numbers)));
+
+        // Each restore reads the newest increment of every cluster.
+        let is_end_damaged = self.damaged.keys().any(|number| *number > self.newest.number);
+        let is_last_point_lost = ranges.last().map(|range| range.last) != self.last_point();
+        let stops_restore = is_end_damaged || is_newest && is_last_point_lost;
+        let problems = if stops_restore { std::mem::take(&mut warnings) } else { Vec::new() };
+
+        let restored_at = self.newest.cluster.as_ref().map(|cluster| Timestamp(cluster.restored_at));
+        Ok(ClusterBackup {
             cluster: self.objects.cluster,
             restored_at: restored_at.filter(|time| time.0 > 0),
-            ranges: self.ranges.iter().map(|range| range.first_time..=Timestamp(range.last.ended)).collect(),
+            ranges: ranges.iter().map(|range| range.first_time..=Timestamp(range.last.ended)).collect(),
             keep: Duration::from_micros(self.newest.keep),
             bytes: size(&self.newest),
-            problems: self.problems.into_iter().chain(missing.map(|error| error.to_string())).collect(),
-        }
+            problems,
+            warnings,
+        })
     }
 }
 

@@ -73,7 +73,7 @@ impl DirectoryStore {
         let path = self.root.join(name);
         Box::pin(async move {
             let result = world::spawn_blocking(move || function(&store, &path)).await.flatten();
-            result.map_err(|error| StoreError::Refused(error.to_string()))
+            result.map_err(|error| classify(&error))
         })
     }
 
@@ -97,7 +97,9 @@ impl DirectoryStore {
 
         match created {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
-            created => created.and_then(|()| self.disk.sync_dir(folder)).map(|()| true),
+            Err(error) => Err(error),
+            // A failed sync is never temporary: a repeated call would find the file, and take it as durable.
+            Ok(()) => self.disk.sync_dir(folder).map(|()| true).map_err(io::Error::other),
         }
     }
 
@@ -142,9 +144,44 @@ impl fmt::Display for DirectoryStore {
     }
 }
 
+/// The errors of a network file system whose server is away are temporary. A full disk is not: the writer must get that error at once, so
+/// that it deletes expired objects.
+fn classify(error: &io::Error) -> StoreError {
+    match error.kind() {
+        io::ErrorKind::TimedOut
+        | io::ErrorKind::Interrupted
+        | io::ErrorKind::WouldBlock
+        | io::ErrorKind::ResourceBusy
+        | io::ErrorKind::StaleNetworkFileHandle
+        | io::ErrorKind::NetworkDown
+        | io::ErrorKind::NetworkUnreachable
+        | io::ErrorKind::HostUnreachable
+        | io::ErrorKind::ConnectionRefused
+        | io::ErrorKind::ConnectionReset
+        | io::ErrorKind::ConnectionAborted
+        | io::ErrorKind::NotConnected => StoreError::Unavailable(error.to_string()),
+        _ => StoreError::Refused(error.to_string()),
+    }
+}
+
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_is_repeated_and_full_disk_is_refused() {
+        for kind in [io::ErrorKind::TimedOut, io::ErrorKind::StaleNetworkFileHandle] {
+            assert!(matches!(classify(&io::Error::from(kind)), StoreError::Unavailable(_)), "{kind}");
+        }
+        for kind in [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded, io::ErrorKind::PermissionDenied] {
+            assert!(matches!(classify(&io::Error::from(kind)), StoreError::Refused(_)), "{kind}");
+        }
     }
 }

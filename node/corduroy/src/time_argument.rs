@@ -4,13 +4,26 @@ use std::time::SystemTime;
 /// Parses a time (RFC 3339), a day (its start in UTC), seconds since 1970 as `date -d` does, or `-5m` for five minutes
 /// before `now`.
 pub(super) fn parse_time(text: &str, now: SystemTime) -> Result<SystemTime, String> {
-    let wrong = |why: String| {
+    parse(text, now).map_err(|why| {
         format!("@{text} is not a time: {why}; try @2026-11-27T10:00:00Z, @2026-11-27, or @-5m for five minutes ago")
-    };
+    })
+}
+
+/// As [`parse_time`], for a flag that takes only times. It needs no `@`, and an age needs no sign.
+pub(super) fn parse_time_or_age(text: &str, now: SystemTime) -> Result<SystemTime, String> {
+    let is_age = text.ends_with(char::is_alphabetic) && humantime::parse_duration(text).is_ok();
+    let sign = if is_age { "-" } else { "" };
+    let signed = format!("{sign}{}", text.strip_prefix('@').unwrap_or(text));
+
+    parse(&signed, now).map_err(|why| format!("{why}; try 2026-11-27T10:00:00Z, 2026-11-27, or 15m for 15 minutes ago"))
+}
+
+/// The error is only the reason. The caller adds the forms that its argument takes.
+fn parse(text: &str, now: SystemTime) -> Result<SystemTime, String> {
     match text.strip_prefix('-') {
         Some(ago) => {
-            let ago = humantime::parse_duration(ago).map_err(|error| wrong(error.to_string()))?;
-            now.checked_sub(ago).ok_or_else(|| wrong("too long ago".into()))
+            let ago = humantime::parse_duration(ago).map_err(|error| error.to_string())?;
+            now.checked_sub(ago).ok_or_else(|| "too long ago".into())
         }
         None => {
             let day = || format!("{text}T00:00:00Z").parse::<jiff::Timestamp>();
@@ -18,7 +31,7 @@ pub(super) fn parse_time(text: &str, now: SystemTime) -> Result<SystemTime, Stri
                 Ok(seconds) => jiff::Timestamp::from_second(seconds),
                 Err(_) => text.parse::<jiff::Timestamp>().or_else(|error| day().map_err(|_| error)),
             };
-            time.map(SystemTime::from).map_err(|error| wrong(error.to_string()))
+            time.map(SystemTime::from).map_err(|error| error.to_string())
         }
     }
 }
@@ -41,5 +54,17 @@ mod tests {
             let why = parse_time(wrong, now).expect_err("not a time");
             assert!(why.starts_with(&format!("@{wrong} is not a time: ")) && why.contains("try @2026"), "{why}");
         }
+    }
+
+    #[test]
+    fn invalid_time_of_a_flag_shows_the_forms_of_that_flag() {
+        let now = UNIX_EPOCH + Duration::from_secs(1_000_000);
+        for age in ["15m", "-15m", "@-15m"] {
+            assert_eq!(parse_time_or_age(age, now), Ok(now - Duration::from_secs(900)));
+        }
+
+        let why = parse_time_or_age("yesterday", now).expect_err("not a time");
+        assert!(why.ends_with("try 2026-11-27T10:00:00Z, 2026-11-27, or 15m for 15 minutes ago"), "{why}");
+        assert!(!why.contains('@'), "{why}");
     }
 }

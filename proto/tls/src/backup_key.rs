@@ -248,6 +248,19 @@ mod tests {
     }
 
     #[test]
+    fn swapped_key_file_is_refused_with_both_kinds() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("backup.key");
+        BackupKey::generate().rotated().save(&path, false).expect("a temporary file");
+        let refused = crate::ClusterKey::load(&path).expect_err("a backup key").to_string();
+        assert!(refused.contains("this is a backup key, but a cluster key is needed"), "{refused}");
+
+        let text = crate::ClusterKey::generate([1; 16]).to_text();
+        let refused = BackupKey::parse(&text).expect_err("a cluster key").to_string();
+        assert!(refused.contains("this is a cluster key, but a backup key is needed"), "{refused}");
+    }
+
+    #[test]
     fn cluster_key_is_no_backup_key() {
         let text = crate::ClusterKey::generate([1; 16]).to_text();
         assert!(matches!(BackupKey::parse(&text), Err(KeyError::NoBackupKey)));

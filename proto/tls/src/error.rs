@@ -58,9 +58,14 @@ pub enum KeyError {
     OtherCertificate(PathBuf),
     /// A cluster key was given as a backup key.
     #[error(
-        "this is a cluster key, which a restore replaces: type \"corduroy backup-key new FILE\" to make a backup key"
+        "this is a cluster key, but a backup key is needed: give the file that \"corduroy backup-key new\" has created"
     )]
     NoBackupKey,
+    /// A backup key was given as a cluster key.
+    #[error(
+        "this is a backup key, but a cluster key is needed: give the file that \"corduroy cluster new\" has created"
+    )]
+    NoClusterKey,
     /// A rotation has begun already.
     #[error("the last rotation is not finished: type \"corduroy cluster rotate FILE --finish\" first")]
     Rotating,

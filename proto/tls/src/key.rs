@@ -110,8 +110,13 @@ impl ClusterKey {
     /// Parses the text of a key file.
     ///
     /// # Errors
-    /// If it is incomplete, damaged, or made by a newer version.
+    /// If it is a backup key, incomplete, damaged, or made by a newer version.
     pub fn parse(text: &str) -> Result<Self, KeyError> {
+        // A backup key has secrets, and nothing else.
+        if Values::parse(text, '=', &["secret"]).is_ok_and(|values| values.one("secret").is_ok()) {
+            return Err(KeyError::NoClusterKey);
+        }
+
         let values = Values::parse(text, '=', &NAMES)?;
         let is_rotating = values.all("old_secret").chain(values.all("trusted")).next().is_some();
         let key = decode("key", values.one("key")?)?;

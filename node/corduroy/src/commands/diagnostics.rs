@@ -6,7 +6,7 @@ use crate::{
     connect::AdminArgs,
     exit::Failure,
     output::{Format, Output, show_size, table},
-    time_argument::parse_time,
+    time_argument::parse_time_or_age,
 };
 use corduroy_runtime::status::{
     Backup, ClusterReport, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, Page, StageLatency, TopicUsage,
@@ -85,7 +85,9 @@ JSON: {\"continuous\",\"backups\":[{\"at\",\"ageSeconds\",\"tookSeconds\",\"stat
 first. state is complete, partial, failed, or unfinished: it runs, or was interrupted. continuous is null, or \
 {\"destination\",\"everySeconds\",\"asOf\",\"ageSeconds\",\"node\",\"failure\",\"bytes\",\"skipped\",\"keyStarts\"}.
 
-JSON with a URL: {\"clusters\":[{\"cluster\",\"restoredAt\",\"ranges\":[{\"from\",\"to\"}],\"keepSeconds\",\"bytes\",\"problems\"}]}. The exit code is 1 if there is a problem.")]
+JSON with a URL: {\"clusters\":[{\"cluster\",\"restoredAt\",\"ranges\":[{\"from\",\"to\"}],\"keepSeconds\",\"bytes\",\"problems\",\"warnings\"}]}.
+
+With a URL, the exit code is 1 if there is no restore point, or the newest cannot be restored.")]
 pub(super) struct BackupsArgs {
     /// Directory or bucket of a backup.
     url: Option<String>,
@@ -115,10 +117,9 @@ pub(super) struct ElectionsArgs {
     admin: AdminArgs,
 }
 
-/// Parses the value of `--since`, in which an age needs no sign.
+/// Parses the value of `--since` or `--at`, in which an age needs no sign.
 pub(super) fn parse_since(text: &str) -> Result<SystemTime, String> {
-    let sign = if text.ends_with(char::is_alphabetic) && humantime::parse_duration(text).is_ok() { "-" } else { "" };
-    parse_time(&format!("{sign}{}", text.strip_prefix('@').unwrap_or(text)), SystemTime::now())
+    parse_time_or_age(text, SystemTime::now())
 }
 
 /// The result of a command, in both output formats.

@@ -23,8 +23,10 @@ pub(super) fn run(repository: &Repository, format: Option<Format>) -> Result<(),
         }
         out.flush()?;
 
+        let has_point = clusters.iter().any(|backup| !backup.ranges.is_empty());
+        let has_problem = clusters.iter().any(|backup| !backup.problems.is_empty());
         // The output has the reasons, so the failure needs no message.
-        if clusters.iter().all(|backup| backup.problems.is_empty()) { Ok(()) } else { Err(Failure::refused("")) }
+        if has_point && !has_problem { Ok(()) } else { Err(Failure::refused("")) }
     })
 }
 
@@ -33,7 +35,7 @@ fn to_json(backup: &ClusterBackup) -> Value {
         backup.ranges.iter().map(|range| json!({ "from": rfc3339(*range.start()), "to": rfc3339(*range.end()) }));
     json!({
         "cluster": backup.cluster.to_string(), "restoredAt": backup.restored_at.map(rfc3339), "ranges": Vec::from_iter(ranges),
-        "keepSeconds": backup.keep.as_secs(), "bytes": backup.bytes, "problems": backup.problems,
+        "keepSeconds": backup.keep.as_secs(), "bytes": backup.bytes, "problems": backup.problems, "warnings": backup.warnings,
     })
 }
 
@@ -51,13 +53,14 @@ fn describe(backup: &ClusterBackup) -> String {
                 humantime::format_duration(backup.keep)
             ));
         }
-        None if backup.problems.is_empty() => {
+        None if backup.problems.is_empty() && backup.warnings.is_empty() => {
             lines.push("There is no restore point: its first backup is not complete.".into())
         }
         None => {}
     }
 
     lines.extend(backup.problems.iter().map(|problem| format!("problem: {problem}")));
+    lines.extend(backup.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.join("\n")
 }
 
