@@ -25,7 +25,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let generator = generator.extern_path(".corduroy.v1.ServiceBuild", "crate::ServiceBuild");
     let generator = generator.extern_path(".corduroy.runtime.v1.Position", "crate::PartitionOffset");
     // They are rare, and would be most of the size of every step.
-    let generator = generator.boxed("Step.dead_letter").boxed("Step.parks");
+    let generator = generator.boxed("Step.dead_letter").boxed("Step.parks").boxed("Step.defers").boxed("Input.sender");
     generator.bytes(".").compile_fds(descriptors)?;
     Ok(())
 }

@@ -114,6 +114,15 @@ fn append_stores_every_acknowledged_record() {
 }
 
 #[test]
+fn workflows_benchmark_settles_each_saga_that_ends() {
+    let report = bench(&["workflows", "--seconds", "1", "--rounds", "1", "--callers", "4", "--waiting", "10"]);
+    for run in [&report["aggregate"][0], &report["workflow"][0]] {
+        assert!(run["ended"].as_u64() >= Some(4) && run["ledger"]["settled"] == run["ended"], "{report}");
+    }
+    assert_eq!(report["waiting"]["ledger"], serde_json::json!({ "reserved": 10, "settled": 0 }));
+}
+
+#[test]
 fn commands_benchmark_counts_each_command_once() {
     let report = bench(&["commands", "--seconds", "1", "--callers", "4", "--keys", "10"]);
     let counts =

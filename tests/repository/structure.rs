@@ -24,6 +24,7 @@ fn no_library_depends_on_the_shop() {
         "corduroy-runtime",
         "corduroy-kafka",
         "corduroy-webhooks",
+        "corduroy-workflows",
         "counter",
     ];
     let has_shop = |packages: &[&str]| crates_of(packages, "normal,build,dev").iter().any(|name| name.contains("shop"));
@@ -42,6 +43,15 @@ fn shop_depends_only_on_public_crates() {
     let names = dependencies.filter_map(|line| line.split([' ', '.']).next());
     let ours = Vec::from_iter(names.filter(|name| name.starts_with("corduroy")));
     assert_eq!(ours, ["corduroy", "corduroy-client", "corduroy-shop-proto", "corduroy-webhooks"]);
+}
+
+/// So a team can build its own kind of workflows in the same way.
+#[test]
+fn workflows_depend_only_on_the_public_crate() {
+    let repository = Repository::read();
+    let manifest = repository.files["node/workflows/Cargo.toml"].lines();
+    let ours = manifest.filter(|line| line.starts_with("corduroy") && !line.starts_with("corduroy-workflows"));
+    assert_eq!(Vec::from_iter(ours), ["corduroy.workspace = true"]);
 }
 
 #[test]
@@ -99,10 +109,9 @@ fn run_test_and_unit_select_the_same_features() {
     let of_test = crates_with_features("--workspace --edges normal,build,dev");
     assert!(of_test.len() > 300, "{of_test:?}");
 
-    for (command, arguments) in [
-        ("cargo run", "--edges normal,build"),
-        ("cargo unit", "-p process-tests -p reporting --edges normal,build,dev"),
-    ] {
+    for (command, arguments) in
+        [("cargo run", "--edges normal,build"), ("cargo unit", "-p process-tests --edges normal,build,dev")]
+    {
         let others: Vec<_> = crates_with_features(arguments).difference(&of_test).cloned().collect();
         assert!(
             others.is_empty(),

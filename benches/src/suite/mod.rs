@@ -28,6 +28,7 @@ mod cursors;
 mod latency;
 mod read;
 mod shares;
+mod workflows;
 
 mod failover;
 mod members;
@@ -82,6 +83,7 @@ Examples:
   corduroy-bench checkout                             checkouts in the demo shop, over HTTP
   corduroy-bench shares --load commits                what the load of one name costs another one
   corduroy-bench backup                               what a continuous backup costs
+  corduroy-bench workflows                            a saga as a workflow, and as an aggregate
   corduroy-bench scale                                3, 6 and 9 nodes, each with the same share of a core
 
 The temporary directory is created in the current one. Use --data to measure another disk. Results from a tmpfs are \
@@ -112,6 +114,7 @@ enum Bench {
     Checkout(checkout::Args),
     Shares(shares::Args),
     Backup(backup::Args),
+    Workflows(workflows::Args),
     Figures(figures::command::Args),
     Plot(plot::command::Args),
 }
@@ -139,7 +142,7 @@ struct ReportJson<'a, R> {
 pub fn main() -> ExitCode {
     // The nodes are processes of this same binary, so that exactly this build is measured. It also restores their backups.
     if std::env::args_os().nth(1).is_some_and(|command| command == "node" || command == "restore") {
-        return commands::with_counter(corduroy_shop::app()).main();
+        return workflows::with_sagas(commands::with_counter(corduroy_shop::app())).main();
     }
     match run(corduroy::cli::parse(corduroy::cli::with_common_rules(Args::command()))) {
         Ok(()) => ExitCode::SUCCESS,
@@ -190,6 +193,9 @@ fn run(args: Args) -> Result<(), Failure> {
         Bench::Backup(args) => {
             measure("backup", &args.data_args.clone(), format, async |runner| backup::measure(&args, runner).await)
         }
+        Bench::Workflows(args) => measure("workflows", &args.data_args.clone(), format, async |runner| {
+            workflows::measure(&args, runner).await
+        }),
         Bench::Growth(args) => {
             measure("growth", &args.data_args.clone(), format, async |runner| growth::measure(&args, runner).await)
         }

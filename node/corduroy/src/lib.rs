@@ -22,6 +22,7 @@
 //! |---|---|
 //! | write the rules of a service | [`Aggregate`], and the module [`service`] |
 //! | call the outside, keep a read model | [`Effect`], [`projection`] |
+//! | write a saga as an async function | the crate `corduroy-workflows` |
 //! | store personal data that can be erased | [`Sealed`], [`People`] |
 //! | serve HTTP | [`Routes`], [`Caller`] in their handlers, [`ProblemKind`] for statuses |
 //! | add subcommands, console pages, tasks or settings | [`App`], [`cli`], [`console`] |
@@ -64,8 +65,8 @@ pub use corduroy_runtime::{
     program, projection, prost, schemars,
     service::{
         self, Aggregate, At, CodecError, Contract, Decide, Effect, EffectError, EffectResult, Head, IndexKey,
-        IndexQuery, Input, Job, Origin, Page, Raw, Received, Recipients, Refusal, Service, Sources, Start, Storable,
-        Timestamp, Unreadable, contract, protobuf,
+        IndexQuery, Input, Job, Origin, Page, Payload, Raw, Received, Recipients, Refusal, Service, Sources, Start,
+        Storable, Timestamp, Unreadable, contract, protobuf,
     },
     streams,
 };

@@ -3,7 +3,7 @@ use crate::http::without_query;
 use corduroy::{
     Right,
     axum::{extract::Path, response::Response},
-    console::{ConsolePage, Count, HOME, List, OPERATIONS, PageError, PageRequest, ROWS, UtcTime},
+    console::{ConsolePage, Count, HOME, List, OPERATIONS, PageError, PageRequest, ROWS, UtcTime, table},
     http::{escaped, get, html},
     program,
 };
@@ -64,15 +64,6 @@ fn show(request: &PageRequest, title: &str, content: Result<String, PageError>) 
         }
         Err(error) => request.show(title, Err::<PageError, _>(error)),
     }
-}
-
-/// A table, or the text `empty` if it has no rows. All arguments are HTML.
-fn table(headings: &str, rows: impl Iterator<Item = String>, empty: &str) -> String {
-    let rows: String = rows.collect();
-    if rows.is_empty() {
-        return format!(r#"<p class="empty">{empty}</p>"#);
-    }
-    format!(r#"<div class="scroll"><table><thead><tr>{headings}</tr></thead><tbody>{rows}</tbody></table></div>"#)
 }
 
 fn list_html(list: &List<Webhook>) -> String {

@@ -2,6 +2,7 @@
 //! equal values have equal bytes on all nodes. Values that JSON would change, such as NaN or `Some(None)`, are errors.
 //!
 //! Libraries for canonical JSON are not enough: they sort objects, but see a `HashSet` only as an array, whose order they must keep.
+use crate::payload;
 use serde::{
     Serialize, Serializer,
     ser::{self, Error as _},
@@ -154,8 +155,9 @@ impl<'a> Serializer for Writer<'a> {
         self.plain(variant)
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Result<()> {
-        value.serialize(self)
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &str, value: &T) -> Result<()> {
+        // Only serde_json can write JSON that is encoded already.
+        if name == payload::TYPE_NAME { self.plain(value) } else { value.serialize(self) }
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(self, _: &str, _: u32, variant: &str, value: &T) -> Result<()> {

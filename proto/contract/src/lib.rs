@@ -19,11 +19,13 @@
 //!
 //! The crate `corduroy` exports all of this. Depend on this one in a crate that has only contracts.
 mod json;
+mod payload;
 mod sealed;
 
 #[cfg(test)]
 mod tests;
 
+pub use payload::Payload;
 #[cfg(feature = "protobuf")]
 #[doc(hidden)]
 pub use prost;

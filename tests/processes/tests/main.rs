@@ -35,6 +35,7 @@ mod random_requests;
 mod records;
 mod refusals;
 mod repair;
+mod reporting;
 mod retention;
 mod security;
 mod streams;

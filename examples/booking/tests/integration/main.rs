@@ -1,4 +1,4 @@
-//! Tests of the rules, and simulations. Real processes and databases are in `examples/reporting`.
+//! Tests of the rules, and simulations. Real processes and databases are in `tests/processes/tests/reporting.rs`.
 mod recipes;
 
 use booking::{

@@ -19,7 +19,7 @@ use crate::{
         people::People,
         start::{Delivery, MergingReader, SourcePosition},
     },
-    service::{Contract, Received, Start, Storable, text_key, with_causes},
+    service::{Contract, Received, Start, Storable, is_message, text_key, with_causes},
     telemetry::catalog::PROJECTION_ERRORS,
 };
 use corduroy_log::{
@@ -390,7 +390,7 @@ fn decode_batch<P: Projection>(
     deliveries: Vec<Delivery>,
 ) -> Result<Batch<P>, ProjectionError> {
     let topic = P::Source::NAME;
-    for delivery in deliveries {
+    for delivery in deliveries.into_iter().filter(|delivery| !is_message(&delivery.record.headers)) {
         let source = delivery.cause(topic, partition);
         let record = NewRecord::from(delivery.record);
         if source.is_state {

@@ -60,6 +60,8 @@ type Reporter = Box<dyn Fn(pb::ReportCall) -> BoxFuture<'static, Option<NodeRepo
 pub struct Registry {
     hosts: BTreeMap<&'static str, Arc<ServiceHost>>,
     pub(crate) effects: Arc<EffectFunctions>,
+    /// For each service, the services of other programs that send it commands.
+    senders: BTreeMap<&'static str, BTreeSet<&'static str>>,
     /// The error for a name that was used twice.
     duplicate: Option<String>,
     /// Only simulations set `observer` and `time_floor`.
@@ -124,6 +126,28 @@ impl Registry {
             self.duplicate =
                 Some(format!("two services are named {name:?}: add each once, and give each a name of its own"));
         }
+        self.connect_senders()
+    }
+
+    /// See [`Builder::accept_commands`](crate::Builder::accept_commands).
+    pub fn accept_commands(mut self, service: &'static str, sender: &'static str) -> Self {
+        self.senders.entry(service).or_default().insert(sender);
+        self.connect_senders()
+    }
+
+    /// Makes each service read the topics of those that send it commands.
+    fn connect_senders(mut self) -> Self {
+        for name in self.names() {
+            let host = &self.hosts[name];
+            let own = self.hosts.values().filter(|other| other.service.info().receivers.contains(&name));
+            let others = self.senders.get(name).into_iter().flatten().copied();
+            let senders: BTreeSet<_> = own.map(|sender| sender.name()).chain(others).collect();
+
+            if senders != host.service.info().senders {
+                let host = ServiceHost::new(host.service.with_senders(senders), host.partitions, self.log.clone());
+                self.hosts.insert(name, Arc::new(host));
+            }
+        }
         self
     }
 
@@ -142,9 +166,9 @@ impl Registry {
 
     /// Adds the same services, effects and settings to a simulated node.
     #[cfg(feature = "testing")]
-    pub(crate) fn add_to(&self, registry: Registry) -> Registry {
-        let Registry { effects, duplicate, max_ages, key_retention, .. } = self.clone();
-        self.hosts().fold(Registry { effects, duplicate, max_ages, key_retention, ..registry }, |all, host| {
+    pub fn add_to(&self, registry: Registry) -> Registry {
+        let Registry { effects, senders, duplicate, max_ages, key_retention, .. } = self.clone();
+        self.hosts().fold(Registry { effects, senders, duplicate, max_ages, key_retention, ..registry }, |all, host| {
             all.any_service(host.service.clone(), host.partitions)
         })
     }
@@ -179,6 +203,10 @@ impl Registry {
             if let Err(why) = host.service.check_sources() {
                 return refuse(format!("service {name:?}: {why}"));
             }
+        }
+
+        if let Some(name) = self.senders.keys().find(|name| !self.hosts.contains_key(*name)) {
+            return refuse(format!("`accept_commands` needs the service {name:?}: add it"));
         }
 
         let orphan = self.effects.keys().find(|(service, _)| !self.hosts.contains_key(service));

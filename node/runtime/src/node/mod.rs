@@ -108,6 +108,13 @@ impl Builder {
         self
     }
 
+    /// Lets the service `S` execute the commands that a service or a workflow of another program sends it with
+    /// [`Decide::send`](crate::service::Decide::send). Senders in this program need no such call.
+    pub fn accept_commands<S: Service>(mut self, sender: &'static str) -> Self {
+        self.services = self.services.accept_commands(S::NAME, sender);
+        self
+    }
+
     /// Sets the function that carries out an [`Effect`], or replaces it. Each attempt calls a clone of the function, on
     /// the Tokio runtime of the node. A panic is a failed attempt.
     pub fn effect<E: Effect, F>(mut self, function: impl FnOnce(Job<E>) -> F + Clone + Send + Sync + 'static) -> Self

@@ -4,8 +4,8 @@
 //! An input that cannot be processed is stored as a *dead letter*, which an operator can discard or *redrive* (execute again). Times
 //! are *log time*: the time that the leader gives a batch, which never decreases.
 use super::{
-    CodecError, Effect, EventPosition, Head, Origin, Place, Refusal, Service, Storable, check_unchanged, checked,
-    effect, schedule, state::State,
+    CodecError, Contract, Effect, EventPosition, Head, Message, Origin, Payload, Place, Refusal, Service, Storable,
+    check_unchanged, checked, effect, schedule, state::State,
 };
 use bytes::Bytes;
 use corduroy_log::Timestamp;
@@ -145,6 +145,8 @@ impl Fault {
 #[derive(Default)]
 pub(crate) struct Outcome {
     pub answers: Vec<(CommandId, Reply)>,
+    /// Commands for other services.
+    pub messages: Vec<Message>,
     pub positions: Vec<pb::Position>,
     pub timers: Vec<pb::Timer>,
     pub cancelled: Vec<u64>,
@@ -170,6 +172,8 @@ pub struct Decide<'a, S: Service> {
     pub(crate) state: &'a State,
     pub(crate) key: &'a str,
     pub(crate) origin: Origin<'a>,
+    /// The services whose replies the service reads.
+    pub(crate) receivers: &'a [&'static str],
     /// Why a message of this decision cannot be stored.
     pub(crate) unstorable: Option<CodecError>,
     /// Each with the key of its aggregate.
@@ -364,6 +368,31 @@ impl<'a, S: Service> Decide<'a, S> {
             pb::Effect { name: E::NAME.into(), idempotency_key, queue: effect.queue(), ..pb::Effect::default() };
         let timer = pb::Timer { due: self.now.0, key, command, effect: Some(effect), ..pb::Timer::default() };
         self.outcome.timers.push(timer);
+    }
+
+    /// Sends a command to the aggregate `key` of the service `C`, which executes it exactly once, like the command of a client. Its
+    /// reply or refusal comes back with this `tag`, to the function from [`Sources::replies`](super::Sources::replies). Without
+    /// that declaration, the decision is a fault.
+    ///
+    /// `C` needs no code for this. It gets the commands of one aggregate in order. If one becomes a dead letter there, the reply comes
+    /// when that is redriven or discarded.
+    #[track_caller]
+    pub fn send<C: Contract>(&mut self, key: impl Into<String>, command: &C::Command, tag: impl Into<String>) {
+        assert!(
+            self.can_send_to(C::NAME),
+            "{} sends a command to {}, but its `sources` do not declare that service",
+            S::NAME,
+            C::NAME
+        );
+
+        let command = Payload::from_bytes(&self.store(command));
+        let message = Message::CommandSent { to: C::NAME.into(), key: key.into(), tag: tag.into(), command };
+        self.outcome.messages.push(message);
+    }
+
+    /// Whether the sources of this service declare the replies of another one, as [`Decide::send`] requires.
+    pub fn can_send_to(&self, service: &str) -> bool {
+        self.receivers.contains(&service)
     }
 
     /// Discards this decision and drops the input on purpose, such as a timer that has become pointless. It does not

@@ -3,8 +3,8 @@
 //! A *refusal* is a business answer, such as insufficient credit. A *fault* means that the input cannot be processed, so it is
 //! stored for an operator as a dead letter.
 use super::{
-    CodecError, CommandId, DeadLetterKind, Decide, Fault, Head, Input, Outcome, Place, Refusal, Service, encoded,
-    state::State,
+    CodecError, CommandId, DeadLetterKind, Decide, Fault, Head, Input, Outcome, Place, Refusal, Service, Sources,
+    encoded, state::State,
 };
 use corduroy_log::{NewRecord, Timestamp, world::panic_message};
 use std::{
@@ -56,7 +56,12 @@ impl<S: Service> NewEvents for Events<S> {
 }
 
 /// Calls [`Service::decide`]. Changes no state. A panic, too many events, or a refusal that no client gets, becomes a fault.
-pub(crate) fn call_decide<S: Service>(service: &S, context: DecisionContext<'_>, input: Input<'_, S>) -> Decision {
+pub(crate) fn call_decide<S: Service>(
+    service: &S,
+    sources: &Sources<S>,
+    context: DecisionContext<'_>,
+    input: Input<'_, S>,
+) -> Decision {
     let DecisionContext { state, place, now, random, command_id } = context;
     let mut cx = Decide {
         place,
@@ -66,6 +71,7 @@ pub(crate) fn call_decide<S: Service>(service: &S, context: DecisionContext<'_>,
         state,
         key: input.key,
         origin: input.origin,
+        receivers: &sources.receivers,
         unstorable: None,
         events: Vec::new(),
         outcome: Outcome::default(),
@@ -73,7 +79,8 @@ pub(crate) fn call_decide<S: Service>(service: &S, context: DecisionContext<'_>,
     let result = catch_unwind(AssertUnwindSafe(|| service.decide(&Head::new(state, place), input, &mut cx)));
 
     let Decide { mut events, mut outcome, unstorable, .. } = cx;
-    let refusal = prune_outcome(result, &mut outcome, events.len(), command_id.is_some());
+    let records = events.len() + outcome.messages.len();
+    let refusal = prune_outcome(result, &mut outcome, records, command_id.is_some());
     if refusal.is_some() || outcome.fault.is_some() || outcome.retry.is_some() || outcome.ignored {
         events.clear();
     }

@@ -1,7 +1,7 @@
 //! *Effects*, the calls to the outside that a service asks for: their types, their retry rules, and the functions that carry them out.
 //!
 //! The log stores a pending effect as a timer that is due at its next attempt. `engine/leader/effects.rs` runs the attempts.
-use super::{CodecError, Contract, Storable, Timestamp};
+use super::{CodecError, Contract, Refusal, Storable, Timestamp};
 use crate::telemetry::trace::TraceContext;
 use bytes::Bytes;
 use corduroy_proto::runtime as pb;
@@ -76,6 +76,14 @@ pub struct Job<E> {
     pub(crate) node: Arc<dyn Any + Send + Sync>,
 }
 
+impl<E> Job<E> {
+    /// The same attempt with other data, for a function that wraps another one.
+    pub fn map<T>(self, convert: impl FnOnce(E) -> T) -> Job<T> {
+        let Job { data, key, idempotency_key, attempt, time, traceparent, node } = self;
+        Job { data: convert(data), key, idempotency_key, attempt, time, traceparent, node }
+    }
+}
+
 impl<E: Effect> Job<E> {
     /// The attempt that a timer stands for.
     fn of_timer(timer: &pb::Timer, node: Arc<dyn Any + Send + Sync>) -> Result<Self, EffectError> {
@@ -94,23 +102,35 @@ impl<E: Effect> Job<E> {
     }
 }
 
-/// Why an attempt has failed. `?` converts any error or text into one that is retried.
+/// Why an attempt has failed. `?` converts any error or text into one that is retried, and a [`Refusal`] into one that is not.
 #[derive(Debug)]
 pub struct EffectError {
     why: String,
     /// Minimum pause before the next attempt. `None`: there is no next attempt.
     retry: Option<Duration>,
+    refusal: Option<Box<Refusal>>,
 }
 
 impl EffectError {
     /// Another attempt would not help: the effect has failed for good.
     pub fn permanent(why: impl fmt::Display) -> Self {
-        EffectError { why: why.to_string(), retry: None }
+        EffectError { why: why.to_string(), retry: None, refusal: None }
     }
 
     /// The next attempt must wait at least this long, as after a response with `Retry-After`.
     pub fn retry_after(pause: Duration, why: impl fmt::Display) -> Self {
-        EffectError { why: why.to_string(), retry: Some(pause) }
+        EffectError { why: why.to_string(), retry: Some(pause), refusal: None }
+    }
+
+    /// The refusal that this error was made from. It says that the outside has not acted.
+    pub fn refusal(&self) -> Option<&Refusal> {
+        self.refusal.as_deref()
+    }
+}
+
+impl From<Refusal> for EffectError {
+    fn from(refusal: Refusal) -> Self {
+        EffectError { why: refusal.to_string(), retry: None, refusal: Some(Box::new(refusal)) }
     }
 }
 
@@ -225,7 +245,11 @@ impl EffectFunction {
     }
 
     /// Decides what follows a failed attempt: another attempt, the fallback command, or a dead letter.
-    pub(crate) fn after_failure(&self, timer: &pb::Timer, EffectError { why, retry }: EffectError) -> AttemptResult {
+    pub(crate) fn after_failure(
+        &self,
+        timer: &pb::Timer,
+        EffectError { why, retry, .. }: EffectError,
+    ) -> AttemptResult {
         if let Some(minimum) = retry.filter(|_| timer.tries + 1 < self.attempts) {
             let backoff = self.backoff.saturating_mul(2_u32.saturating_pow(timer.tries)).min(MAX_BACKOFF);
             return AttemptResult::Retry { pause: backoff.max(self.backoff).max(minimum), why };

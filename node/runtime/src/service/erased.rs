@@ -1,15 +1,20 @@
 //! A service without its types. The engine knows only [`AnyService`], whose commands, events and states are bytes. So the engine is
 //! compiled once, and only this adapter is compiled for each service.
 use super::{
-    CodecError, Decision, DecisionContext, Decoder, IndexKey, Input, Origin, Place, Reply, Service, Sources, Start,
-    Storable as _, Unreadable, call_decide, encoded, set_schedules,
+    CodecError, Decision, DecisionContext, Decoder, IndexKey, Input, Message, Origin, Place, Replied, Reply, Service,
+    Sources, Start, Storable as _, Unreadable, call_decide, encoded, is_message, sender_at, set_schedules,
     sources::InvalidSources,
     state::{MemoryLimit, State},
+    text_key,
 };
 use bytes::Bytes;
 use corduroy_log::{NewRecord, Offset, Record, Table, Timestamp};
 use corduroy_proto::runtime as pb;
-use std::{any::type_name, collections::BTreeMap, sync::Arc};
+use std::{
+    any::type_name,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// What a service declares.
 pub(crate) struct ServiceInfo {
@@ -27,6 +32,14 @@ pub(crate) struct ServiceInfo {
     pub starts: BTreeMap<String, Start>,
     /// Those of these topics that it expects to be services.
     pub peers: Vec<&'static str>,
+    /// Those whose events or records it reads.
+    pub event_topics: Vec<String>,
+    /// Those whose messages it reads.
+    pub message_topics: BTreeSet<&'static str>,
+    /// The services that it sends commands to.
+    pub receivers: Vec<&'static str>,
+    /// The services that it gets commands from.
+    pub senders: BTreeSet<&'static str>,
     pub decoder: Decoder,
 }
 
@@ -39,11 +52,14 @@ pub(crate) struct EncodedInput<'a> {
 }
 
 /// The commands that a source has made from a record.
+#[derive(Default)]
 pub(crate) struct Routed {
     /// Each with the key of its aggregate.
     pub commands: Vec<(String, Bytes)>,
     /// See [`Recipients::can_wait`](super::Recipients::can_wait).
     pub can_wait: bool,
+    /// Set if the record is the command of another service.
+    pub sender: Option<Box<pb::Sender>>,
 }
 
 /// A record that this build cannot apply as an event.
@@ -63,12 +79,15 @@ pub(crate) trait AnyService: Send + Sync {
     /// Checks the declarations of sources and schedules.
     fn check_sources(&self) -> Result<(), InvalidSources>;
 
+    /// The same service, which reads the commands of these services.
+    fn with_senders(&self, senders: BTreeSet<&'static str>) -> Arc<dyn AnyService>;
+
     // At the leader.
 
     /// Whether clients may send this command. Fails if the bytes do not decode as a command.
     fn is_public(&self, command: &[u8]) -> Result<bool, Unreadable>;
 
-    /// Calls the function of a source.
+    /// Calls the function of a source. The command of another service needs none.
     fn route(&self, place: &Place, source: &pb::SourceCause, record: &NewRecord) -> Result<Routed, Unreadable>;
 
     /// See [`call_decide`]. Fails if the command of the input does not decode.
@@ -85,7 +104,7 @@ pub(crate) trait AnyService: Send + Sync {
     /// The state before the first event.
     fn new_state(&self) -> State;
 
-    /// Applies the events of one step (the results of one input): all of them, or none.
+    /// Applies the records of one step (the results of one input): all of them, or none. Messages only take up offsets.
     fn apply_events(&self, state: &mut State, records: &[Record]) -> Result<(), UnknownEvent>;
 
     /// See [`State::replay_event`].
@@ -115,6 +134,9 @@ pub(crate) trait AnyService: Send + Sync {
         memory: &MemoryLimit,
     ) -> Result<State, CodecError>;
 
+    /// See [`Service::check_state`].
+    fn check_state(&self, state: &State, key: &str, row: &[u8]) -> Result<(), CodecError>;
+
     /// See [`State::check_types`].
     fn check_types(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<(), CodecError>;
 
@@ -124,7 +146,13 @@ pub(crate) trait AnyService: Send + Sync {
 
 /// Hides the types of a service.
 pub(crate) fn erase<S: Service>(service: Arc<S>) -> Arc<dyn AnyService> {
-    let sources = Sources::of(&*service);
+    erase_with_senders(service, BTreeSet::new())
+}
+
+fn erase_with_senders<S: Service>(service: Arc<S>, senders: BTreeSet<&'static str>) -> Arc<dyn AnyService> {
+    let mut sources = Sources::of(&*service);
+    sources.senders = senders;
+
     let info = ServiceInfo {
         name: S::NAME,
         type_name: type_name::<S>(),
@@ -139,6 +167,10 @@ pub(crate) fn erase<S: Service>(service: Arc<S>) -> Arc<dyn AnyService> {
         topics: sources.topics(),
         starts: sources.starts(),
         peers: sources.services.clone(),
+        event_topics: sources.event_topics(),
+        message_topics: sources.message_topics(),
+        receivers: sources.receivers.clone(),
+        senders: sources.senders.clone(),
         decoder: Decoder::of::<S>(),
     };
     Arc::new(Erased { service, sources, info })
@@ -159,24 +191,40 @@ impl<S: Service> AnyService for Erased<S> {
         self.sources.check()
     }
 
+    fn with_senders(&self, senders: BTreeSet<&'static str>) -> Arc<dyn AnyService> {
+        erase_with_senders(self.service.clone(), senders)
+    }
+
     fn is_public(&self, command: &[u8]) -> Result<bool, Unreadable> {
         Ok(S::is_public(&decode_command::<S>(command)?))
     }
 
     fn route(&self, place: &Place, source: &pb::SourceCause, record: &NewRecord) -> Result<Routed, Unreadable> {
-        let recipients = self.sources.route(place, source, record)?;
+        let message = if self.sources.is_service(&source.topic) { Message::read(record, S::NAME)? } else { None };
+        let recipients = match message {
+            None => self.sources.route(place, source, record)?,
+            Some(Message::ReplySent { key, tag, result, .. }) => {
+                self.sources.route_reply(place, &source.topic, Replied { key, tag, result })?
+            }
+            Some(Message::CommandSent { key, .. }) if !place.has(&key) => return Ok(Routed::default()),
+            Some(Message::CommandSent { key, tag, command, .. }) => {
+                let commands = vec![(key, command.to_bytes().into_owned().into())];
+                let sender = Some(Box::new(sender_at(source, text_key(record), tag)));
+                return Ok(Routed { commands, can_wait: false, sender });
+            }
+        };
 
         let mut commands = Vec::with_capacity(recipients.commands.len());
         for (key, command) in recipients.commands {
             commands.push((key, command.to_stored_checked()?.into()));
         }
-        Ok(Routed { commands, can_wait: recipients.can_wait })
+        Ok(Routed { commands, can_wait: recipients.can_wait, sender: None })
     }
 
     fn decide(&self, context: DecisionContext<'_>, input: EncodedInput<'_>) -> Result<Decision, Unreadable> {
         let EncodedInput { key, command, origin, tries } = input;
         let command = &decode_command::<S>(command)?;
-        Ok(call_decide(&*self.service, context, Input { key, command, origin, tries }))
+        Ok(call_decide(&*self.service, &self.sources, context, Input { key, command, origin, tries }))
     }
 
     fn implicit_reply(&self, key: &str) -> Reply {
@@ -193,17 +241,26 @@ impl<S: Service> AnyService for Erased<S> {
     }
 
     fn apply_events(&self, state: &mut State, records: &[Record]) -> Result<(), UnknownEvent> {
-        let events: Vec<_> = records.iter().map(decode_event::<S>).collect::<Result<_, _>>()?;
+        let events = records.iter().filter(|record| !is_message(&record.headers));
+        let events: Vec<_> = events.map(decode_event::<S>).collect::<Result<_, _>>()?;
         state.apply_events::<S>(&events);
+        state.skip_messages(records.len() - events.len());
         Ok(())
     }
 
     fn replay_event(&self, state: &mut State, one: &str, record: &Record) -> Result<bool, UnknownEvent> {
+        if is_message(&record.headers) {
+            state.skip_messages(1);
+            return Ok(false);
+        }
         let (key, event) = decode_event::<S>(record)?;
         Ok(state.replay_event::<S>(one, key, &event))
     }
 
     fn concerns(&self, record: &Record) -> Result<Vec<String>, UnknownEvent> {
+        if is_message(&record.headers) {
+            return Ok(Vec::new());
+        }
         let (key, event) = decode_event::<S>(record)?;
         Ok(S::concerns(key, &event).into_iter().map(str::to_owned).collect())
     }
@@ -228,6 +285,10 @@ impl<S: Service> AnyService for Erased<S> {
         memory: &MemoryLimit,
     ) -> Result<State, CodecError> {
         State::migrate::<S>(stored, table, version, memory)
+    }
+
+    fn check_state(&self, state: &State, key: &str, row: &[u8]) -> Result<(), CodecError> {
+        state.effective::<S>(key, Some(row)).map_or(Ok(()), |found| S::check_state(key, &found))
     }
 
     fn check_types(&self, stored: &pb::ServiceState, table: Option<Table>) -> Result<(), CodecError> {

@@ -1,5 +1,5 @@
 //! Shows the stored events, commands and states of a service as JSON.
-use super::{Service, Storable as _};
+use super::{Message, Service, Storable as _};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
 use serde_json::Value;
@@ -72,6 +72,7 @@ fn short_name<T>() -> &'static str {
 #[derive(Clone, Copy, Debug)]
 pub struct Decoder {
     event: fn(&[u8]) -> Option<Content>,
+    message: fn(&[u8]) -> Option<Content>,
     command: fn(&[u8]) -> Option<Content>,
     state: fn(&[u8]) -> Option<Value>,
     reply: fn(&[u8]) -> Option<Value>,
@@ -83,6 +84,7 @@ impl Default for Decoder {
     fn default() -> Self {
         Decoder {
             event: |_| None,
+            message: |_| None,
             command: |_| None,
             state: |_| None,
             reply: |_| None,
@@ -97,6 +99,7 @@ impl Decoder {
     pub fn of<S: Service>() -> Self {
         Decoder {
             event: |bytes| Content::named(&S::read_event(bytes).ok().filter(S::knows)?),
+            message: |bytes| Content::named(&serde_json::from_slice::<Message>(bytes).ok()?),
             command: |bytes| Content::named(&S::Command::from_stored(bytes).ok()?),
             state: |bytes| serde_json::to_value(S::State::from_answer(bytes).ok()?).ok(),
             reply: |bytes| serde_json::to_value(S::Reply::from_answer(bytes).ok()?).ok(),
@@ -108,14 +111,14 @@ impl Decoder {
         }
     }
 
-    /// Decodes an event.
+    /// Decodes an event, or a message to another service.
     pub fn event(&self, bytes: &[u8]) -> Content {
-        (self.event)(bytes).unwrap_or_else(|| Content::undecoded(bytes))
+        (self.message)(bytes).or_else(|| (self.event)(bytes)).unwrap_or_else(|| Content::undecoded(bytes))
     }
 
     /// Decodes a record that may be anything. `None`: it is not an event, or has fields that this build does not know.
     pub fn complete_event(&self, bytes: &[u8]) -> Option<Content> {
-        self.knows_all_of(bytes).then(|| (self.event)(bytes))?
+        (self.message)(bytes).or_else(|| self.knows_all_of(bytes).then(|| (self.event)(bytes))?)
     }
 
     /// Whether this is an event without fields that this build does not know.

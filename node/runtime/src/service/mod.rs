@@ -51,6 +51,7 @@ mod effect;
 mod erased;
 mod index;
 mod json;
+mod message;
 mod page;
 mod refusal;
 mod schedule;
@@ -63,6 +64,7 @@ pub use self::{
     effect::{Effect, EffectError, EffectResult, Job},
     index::{IndexKey, IndexQuery, IndexValue},
     json::{Content, Decoder},
+    message::{MESSAGE_HEADER, Replied, is_message},
     page::{Page, Row},
     refusal::Refusal,
     sources::{EventPosition, Received, Recipients, Sources, Start, Unreadable},
@@ -73,11 +75,12 @@ pub(crate) use self::{
     effect::{AttemptResult, EffectFunction, EffectFunctions, hash_parts, with_causes},
     erased::{AnyService, EncodedInput, ServiceInfo, erase},
     index::key_of_entry,
+    message::{Message, sender_at},
     page::{decode_answer, decode_error},
     schedule::{is_declared_schedule, next_occurrence, set_schedules},
     sources::text_key,
 };
-pub use corduroy_contract::{CodecError, Contract, Raw, Storable, contract, protobuf};
+pub use corduroy_contract::{CodecError, Contract, Payload, Raw, Storable, contract, protobuf};
 pub use corduroy_log::{Consistency, Timestamp};
 
 use self::state::State;
@@ -239,6 +242,14 @@ pub trait Service: Contract + Send + Sync + Sized {
     /// Declares where commands come from, beside clients: other services, plain topics and schedules. It must declare the
     /// same at each call.
     fn sources(&self, _on: &mut Sources<Self>) {}
+
+    /// Checks that this build can continue an aggregate. Only the command `rehearse` calls it, for each aggregate in a backup.
+    ///
+    /// # Errors
+    /// The rehearsal fails with this error.
+    fn check_state(_key: &str, _state: &Self::State) -> Result<(), CodecError> {
+        Ok(())
+    }
 }
 
 /// Position and time of an event.
@@ -298,9 +309,9 @@ pub struct Input<'a, S: Service> {
 /// Where a command comes from.
 #[derive(Clone, Copy, Debug)]
 pub enum Origin<'a> {
-    /// A client sent it.
+    /// A client sent it, or another service did with [`Decide::send`].
     Client {
-        /// Its [`CommandOptions::principal`](crate::calls::CommandOptions::principal).
+        /// Its [`CommandOptions::principal`](crate::calls::CommandOptions::principal). That of a service is `service:NAME`.
         principal: Option<&'a str>,
     },
     /// A source made it from this event.

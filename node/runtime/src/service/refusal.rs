@@ -1,12 +1,42 @@
 //! Refusals for business reasons, such as insufficient credit. A refusal is a valid, final answer.
 use corduroy_proto::runtime as pb;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::fmt;
 
 /// The service refuses a command for a business reason. Clients recognize it by its name, and get details as named
 /// values.
-#[derive(Clone, Debug, PartialEq)]
+///
+/// Its JSON has `name`, `detail` and, if there are any, `fields`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "RefusalJson", into = "RefusalJson")]
 pub struct Refusal(pub(crate) pb::Refusal);
+
+#[derive(Serialize, Deserialize)]
+struct RefusalJson {
+    name: String,
+    detail: String,
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    fields: Map<String, Value>,
+}
+
+impl From<Refusal> for RefusalJson {
+    fn from(refusal: Refusal) -> Self {
+        RefusalJson { fields: refusal.fields(), name: refusal.0.name, detail: refusal.0.detail }
+    }
+}
+
+impl From<RefusalJson> for Refusal {
+    fn from(RefusalJson { name, detail, fields }: RefusalJson) -> Self {
+        let add = |refusal: Refusal, (name, value): (String, Value)| match (value.as_i64(), value) {
+            (Some(number), _) => refusal.number(&name, number),
+            (_, Value::Bool(flag)) => refusal.flag(&name, flag),
+            (_, Value::String(text)) => refusal.text(&name, text),
+            (_, other) => refusal.text(&name, other.to_string()),
+        };
+        fields.into_iter().fold(Refusal::new(name, detail), add)
+    }
+}
 
 impl Refusal {
     /// The refusal of a command that cannot be encoded or decoded.

@@ -92,13 +92,13 @@ pub(crate) fn set_schedules<S: Service>(
     place: &Place,
     now: Timestamp,
 ) -> Option<pb::Step> {
-    let mut outdated: Vec<&pb::Timer> = state.timers_named(DECLARED).collect();
+    let mut outdated: Vec<pb::Timer> = state.reserved_timers().filter(is_declared_schedule).collect();
     let mut new = Vec::new();
     for DeclaredSchedule { key, schedule, command } in
         sources.schedules.iter().filter(|declared| place.has(&declared.key))
     {
         let command = encoded(command);
-        let is_same = |timer: &&pb::Timer| timer.key == *key && timer.schedule == *schedule && timer.command == command;
+        let is_same = |timer: &pb::Timer| timer.key == *key && timer.schedule == *schedule && timer.command == command;
         match outdated.iter().position(is_same) {
             Some(at) => _ = outdated.swap_remove(at),
             None => new.push(pb::Timer {

@@ -1,16 +1,18 @@
 //! The *sources* of a service, from which it gets commands other than those of clients: the events of other services, plain topics
 //! (those that belong to no service), and schedules.
 use super::{
-    At, CodecError, Contract, Place, Service, Storable,
+    At, CodecError, Contract, Payload, Place, Replied, Service, Storable, is_message,
     schedule::{self, ScheduleError},
 };
 use bytes::Bytes;
 use corduroy_log::{NewRecord, Timestamp};
 use corduroy_proto::{Header, runtime as pb};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 type Route<S> =
     Box<dyn Fn(&pb::SourceCause, &NewRecord, &mut Recipients<'_, S>) -> Result<(), Unreadable> + Send + Sync>;
+
+type ReplyRoute<S> = Box<dyn Fn(Replied<Payload>, &mut Recipients<'_, S>) -> Result<(), Unreadable> + Send + Sync>;
 
 /// Where a new source or projection begins. It is used once: from then on the reader continues at its stored position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +40,12 @@ pub struct Sources<S: Service> {
     pub(super) schedules: Vec<DeclaredSchedule<S::Command>>,
     /// The topics that belong to services.
     pub(crate) services: Vec<&'static str>,
+    /// The services that get commands from this one.
+    pub(super) receivers: Vec<&'static str>,
+    /// The functions for their replies, in the same order.
+    reply_routes: Vec<ReplyRoute<S>>,
+    /// The services that send commands to this one.
+    pub(super) senders: BTreeSet<&'static str>,
 }
 
 /// A topic that a service reads.
@@ -64,6 +72,10 @@ pub(crate) enum InvalidSources {
     Duplicate { topic: String },
     #[error("the source {topic:?} begins with states, but has no function for them: use `states_and_events`")]
     NoStateFunction { topic: String },
+    #[error("the replies of {service:?} are declared twice: handle all of them in one function")]
+    DuplicateReplies { service: String },
+    #[error("it cannot both read the states of {service:?} and exchange commands with it: read only its events")]
+    StatesWithMessages { service: String },
     #[error(transparent)]
     Schedule(#[from] ScheduleError),
     /// The command of a schedule cannot be stored.
@@ -73,7 +85,14 @@ pub(crate) enum InvalidSources {
 
 impl<S: Service> Sources<S> {
     pub(crate) fn of(service: &S) -> Self {
-        let mut sources = Sources { declared: Vec::new(), schedules: Vec::new(), services: Vec::new() };
+        let mut sources = Sources {
+            declared: Vec::new(),
+            schedules: Vec::new(),
+            services: Vec::new(),
+            receivers: Vec::new(),
+            reply_routes: Vec::new(),
+            senders: BTreeSet::new(),
+        };
         service.sources(&mut sources);
         sources
     }
@@ -133,6 +152,28 @@ impl<S: Service> Sources<S> {
         self.add(C::NAME, start, route, None);
     }
 
+    /// Lets this service send commands to the service `C` with [`Decide::send`](super::Decide::send), and reads the replies. It can
+    /// read the events of `C`, too.
+    ///
+    /// Both services then read all records that the other one keeps. If another program runs `C`, that program must call
+    /// [`Builder::accept_commands`](crate::Builder::accept_commands).
+    pub fn replies<C: Contract>(
+        &mut self,
+        route: impl Fn(Replied<C::Reply>, &mut Recipients<'_, S>) + Send + Sync + 'static,
+    ) {
+        self.services.push(C::NAME);
+        self.receivers.push(C::NAME);
+        self.reply_routes.push(Box::new(move |Replied { key, tag, result }, to| {
+            let unreadable = |why| Unreadable(format!("not a reply of {}: {why}", C::NAME));
+            let result = match result {
+                Ok(reply) => Ok(C::Reply::from_answer(&reply.to_bytes()).map_err(unreadable)?),
+                Err(refusal) => Err(refusal),
+            };
+            route(Replied { key, tag, result }, to);
+            Ok(())
+        }));
+    }
+
     fn decoding<T: 'static>(
         read: Read<T>,
         route: impl Fn(Received<T>, &mut Recipients<'_, S>) + Send + Sync + 'static,
@@ -152,19 +193,51 @@ impl<S: Service> Sources<S> {
         self.schedules.push(DeclaredSchedule { key: key.to_owned(), schedule: schedule.to_owned(), command });
     }
 
-    pub(crate) fn topics(&self) -> Vec<String> {
+    /// The topics whose events or records the service reads.
+    pub(crate) fn event_topics(&self) -> Vec<String> {
         self.declared.iter().map(|source| source.topic.clone()).collect()
     }
 
+    /// The topics whose messages the service reads.
+    pub(crate) fn message_topics(&self) -> BTreeSet<&'static str> {
+        self.receivers.iter().chain(&self.senders).copied().collect()
+    }
+
+    /// All topics that the service reads.
+    pub(crate) fn topics(&self) -> Vec<String> {
+        let mut topics = self.event_topics();
+        let others = self.message_topics().into_iter().filter(|topic| self.declaration(topic).is_none());
+        topics.extend(others.map(str::to_owned));
+        topics
+    }
+
     pub(crate) fn starts(&self) -> BTreeMap<String, Start> {
-        self.declared.iter().map(|source| (source.topic.clone(), source.start)).collect()
+        let start = |topic: &str| self.declaration(topic).map_or(Start::Earliest, |source| source.start);
+        self.topics().into_iter().map(|topic| (topic.clone(), start(&topic))).collect()
+    }
+
+    fn declaration(&self, topic: &str) -> Option<&DeclaredSource<S>> {
+        self.declared.iter().find(|source| source.topic == topic)
+    }
+
+    /// Whether a topic belongs to a service. Clients can give the records of other topics any header.
+    pub(crate) fn is_service(&self, topic: &str) -> bool {
+        self.services.contains(&topic) || self.senders.contains(topic)
     }
 
     /// Checks that no topic is declared twice, and that each start and each schedule is valid.
     pub(crate) fn check(&self) -> Result<(), InvalidSources> {
-        let topics = self.topics();
-        if let Some((_, topic)) = topics.iter().enumerate().find(|(at, topic)| topics[..*at].contains(topic)) {
+        if let Some(topic) = find_duplicate(&self.event_topics()) {
             return Err(InvalidSources::Duplicate { topic: topic.clone() });
+        }
+        if let Some(service) = find_duplicate(&self.receivers) {
+            return Err(InvalidSources::DuplicateReplies { service: (*service).into() });
+        }
+
+        // Such a reader begins at the end, and would miss the messages before it.
+        let has_states = |topic: &&str| self.declaration(topic).is_some_and(|source| source.start == Start::States);
+        if let Some(service) = self.message_topics().into_iter().find(has_states) {
+            return Err(InvalidSources::StatesWithMessages { service: service.into() });
         }
         if let Some(source) =
             self.declared.iter().find(|source| source.start == Start::States && source.states.is_none())
@@ -179,7 +252,7 @@ impl<S: Service> Sources<S> {
         Ok(())
     }
 
-    /// The commands of a record, for one partition.
+    /// The commands of an event, a record or a state, for one partition. A message has none.
     pub(crate) fn route<'a>(
         &self,
         place: &'a Place,
@@ -187,8 +260,13 @@ impl<S: Service> Sources<S> {
         record: &NewRecord,
     ) -> Result<Recipients<'a, S>, Unreadable> {
         let topic = &source.topic;
-        let found = self.declared.iter().find(|declared| declared.topic == *topic);
-        let declared = found.ok_or_else(|| Unreadable(format!("{topic} is no source of {}", S::NAME)))?;
+        let mut recipients = Recipients::new(place);
+        let declared = match self.declaration(topic) {
+            _ if is_message(&record.headers) && self.is_service(topic) => return Ok(recipients),
+            Some(declared) => declared,
+            None if self.is_service(topic) => return Ok(recipients),
+            None => return Err(Unreadable(format!("{topic} is no source of {}", S::NAME))),
+        };
         let route = match &declared.states {
             _ if !source.is_state => &declared.events,
             Some(_) if record.null_value => {
@@ -199,10 +277,29 @@ impl<S: Service> Sources<S> {
             None => return Err(Unreadable(format!("{} has no function for the states of {topic}", S::NAME))),
         };
 
-        let mut recipients = Recipients { place, commands: Vec::new(), can_wait: false, invalid: None };
         route(source, record, &mut recipients)?;
-        recipients.invalid.take().map_or(Ok(recipients), Err)
+        recipients.finish()
     }
+
+    /// The commands for a reply of a service, for one partition.
+    pub(crate) fn route_reply<'a>(
+        &self,
+        place: &'a Place,
+        service: &str,
+        reply: Replied<Payload>,
+    ) -> Result<Recipients<'a, S>, Unreadable> {
+        let found = self.receivers.iter().position(|receiver| *receiver == service);
+        let at =
+            found.ok_or_else(|| Unreadable(format!("{} has no function for the replies of {service}", S::NAME)))?;
+
+        let mut recipients = Recipients::new(place);
+        self.reply_routes[at](reply, &mut recipients)?;
+        recipients.finish()
+    }
+}
+
+fn find_duplicate<T: PartialEq>(values: &[T]) -> Option<&T> {
+    values.iter().enumerate().find(|(at, value)| values[..*at].contains(value)).map(|(_, value)| value)
 }
 
 /// The place of an event, or of a record of a plain topic, in the log.
@@ -331,7 +428,15 @@ pub struct Recipients<'a, S: Service> {
     invalid: Option<Unreadable>,
 }
 
-impl<S: Service> Recipients<'_, S> {
+impl<'a, S: Service> Recipients<'a, S> {
+    fn new(place: &'a Place) -> Self {
+        Recipients { place, commands: Vec::new(), can_wait: false, invalid: None }
+    }
+
+    fn finish(mut self) -> Result<Self, Unreadable> {
+        self.invalid.take().map_or(Ok(self), Err)
+    }
+
     /// Sends a command to an aggregate of this service.
     pub fn send(&mut self, key: impl Into<String>, command: S::Command) {
         let key = key.into();

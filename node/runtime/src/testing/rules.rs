@@ -4,9 +4,9 @@ use super::Keyed;
 use crate::{
     engine::leader::executor::retry_timer,
     service::{
-        CommandId, Contract, DeadLetterKind, Decision, DecisionContext, Effect, EventPosition, Head, Input, Origin,
-        Place, Refusal, Reply, Service, Sources, Storable, Unreadable, call_decide, check_unchanged, checked,
-        next_occurrence, partition_of, set_schedules, state::State, text_key,
+        CommandId, Contract, DeadLetterKind, Decision, DecisionContext, Effect, EventPosition, Head, Input, Message,
+        Origin, Payload, Place, Refusal, Replied, Reply, Service, Sources, Storable, Unreadable, call_decide,
+        check_unchanged, checked, next_occurrence, partition_of, set_schedules, state::State, text_key,
     },
 };
 use corduroy_log::{NewRecord, Timestamp};
@@ -38,6 +38,7 @@ pub struct Then<S: Service> {
     refusal: Option<Refusal>,
     events: Vec<(String, S::Event)>,
     effects: Vec<pb::Timer>,
+    messages: Vec<Message>,
     answers: Vec<(CommandId, Result<S::Reply, Refusal>)>,
     positions: Vec<pb::Position>,
     deferred: bool,
@@ -132,6 +133,23 @@ impl<S: Service> Rules<S> {
         self.deliver(&source, key, event)
     }
 
+    /// Delivers the answer of the service `C` to a command that the aggregate `key` has sent with this tag.
+    ///
+    /// # Panics
+    /// The service does not read the replies of `C`.
+    pub fn receive_reply<C: Contract>(
+        &mut self,
+        key: &str,
+        tag: &str,
+        result: Result<C::Reply, Refusal>,
+    ) -> Vec<Then<S>> {
+        let result = result.map(|reply| Payload::from_bytes(&checked(&reply)));
+        let reply = Replied { key: key.to_owned(), tag: tag.to_owned(), result };
+        let routed = self.sources.route_reply(&self.place, C::NAME, reply);
+        let commands = routed.unwrap_or_else(|why| panic!("{why}")).commands;
+        self.decide_all(commands, EventPosition { topic: C::NAME, partition: 0, offset: 0, time: self.now })
+    }
+
     fn deliver(
         &mut self,
         source: &pb::SourceCause,
@@ -140,13 +158,16 @@ impl<S: Service> Rules<S> {
     ) -> Result<Vec<Then<S>>, Unreadable> {
         let record = NewRecord::new(checked(value)).with_key(key.to_owned());
         let commands = self.sources.route(&self.place, source, &record)?.commands;
+        Ok(self.decide_all(commands, EventPosition::of(source)))
+    }
 
-        let origin = Origin::Event(EventPosition::of(source));
+    /// Executes the commands that a source has made from one record.
+    fn decide_all(&mut self, commands: Vec<(String, S::Command)>, source: EventPosition<'_>) -> Vec<Then<S>> {
         let mut thens = Vec::new();
         for (key, command) in commands {
-            thens.push(self.decide(&key, &command, origin, 0, None, &pb::Step::default()));
+            thens.push(self.decide(&key, &command, Origin::Event(source), 0, None, &pb::Step::default()));
         }
-        Ok(thens)
+        thens
     }
 
     /// Advances the log time and executes, in order, the timers that become due. Also executes inputs that waited
@@ -271,7 +292,8 @@ impl<S: Service> Rules<S> {
         let mut draw = move || next_random(seed);
         let context =
             DecisionContext { state: &self.state, place: &place, now: self.now, random: &mut draw, command_id };
-        let Decision { events, mut outcome, refusal, unstorable } = call_decide(&self.service, context, input);
+        let Decision { events, mut outcome, refusal, unstorable } =
+            call_decide(&self.service, &self.sources, context, input);
         if let Some(why) = unstorable {
             panic!("{why}");
         }
@@ -305,6 +327,7 @@ impl<S: Service> Rules<S> {
             refusal,
             events: records.iter().map(|event| (text_key(event).to_owned(), decoded(&event.value))).collect(),
             effects: step.timers,
+            messages: outcome.messages,
             answers,
             positions: outcome.positions,
             deferred: outcome.deferred,
@@ -349,6 +372,17 @@ impl<S: Service> Then<S> {
         let own =
             self.effects.iter().filter(|timer| timer.effect.as_ref().is_some_and(|effect| effect.name == E::NAME));
         own.map(|timer| E::from_stored(&timer.command).expect("it was checked")).collect()
+    }
+
+    /// The commands that were sent to the service `C`, with their keys. Answer them with [`Rules::receive_reply`].
+    pub fn sent<C: Contract>(&self) -> Vec<Keyed<C::Command>> {
+        let commands = self.messages.iter().filter_map(|message| match message {
+            Message::CommandSent { to, key, command, .. } if to == C::NAME => {
+                Some(Keyed { key: key.clone(), value: decoded(&command.to_bytes()) })
+            }
+            _ => None,
+        });
+        commands.collect()
     }
 
     /// The emitted events, in order.

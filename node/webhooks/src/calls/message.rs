@@ -50,6 +50,9 @@ pub(crate) fn body_of(
         return Some(cloud_event(cluster, decoder, call, record));
     }
 
+    if corduroy::service::is_message(&record.headers) {
+        return None;
+    }
     if subscription.key.as_deref().is_some_and(|wanted| record.key.as_deref() != Some(wanted.as_bytes())) {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Formats times and counts for pages.
+//! Formats times, counts and tables for pages.
 use askama::filters::HtmlSafe;
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -27,6 +27,15 @@ impl fmt::Display for UtcTime {
 }
 
 impl HtmlSafe for UtcTime {}
+
+/// A table, or the text `empty` if it has no rows. All arguments are HTML.
+pub fn table(headings: &str, rows: impl Iterator<Item = String>, empty: &str) -> String {
+    let rows: String = rows.collect();
+    if rows.is_empty() {
+        return format!(r#"<p class="empty">{empty}</p>"#);
+    }
+    format!(r#"<div class="scroll"><table><thead><tr>{headings}</tr></thead><tbody>{rows}</tbody></table></div>"#)
+}
 
 /// The time of an input with the type `datetime-local`, which has no zone and is labeled as UTC.
 pub(super) fn in_utc(input: &str) -> String {

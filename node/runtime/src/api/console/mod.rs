@@ -42,7 +42,7 @@ mod why;
 
 pub(crate) use self::sign_in_page::sign_in_page;
 pub use self::{
-    format::{Count, UtcTime},
+    format::{Count, UtcTime, table},
     page_error::PageError,
     page_request::{FormToken, List, PageRequest, ROWS, field},
 };

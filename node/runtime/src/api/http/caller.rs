@@ -20,7 +20,7 @@ use crate::{
     security::access::{Principal, Right},
     service::{
         At, CommandId, Contract, IndexKey, IndexQuery, Page, Received, Refusal, Service, Storable as _, decode_answer,
-        decode_error, partition_of,
+        decode_error, is_message, partition_of,
     },
 };
 use axum::{extract::FromRequestParts, http::request::Parts};
@@ -260,7 +260,7 @@ impl<S: Contract> Caller<S> {
 
         let mut events = Vec::new();
         for (partition, records) in future::try_join_all(tails).await? {
-            for record in records {
+            for record in records.into_iter().filter(|record| !is_message(&record.headers)) {
                 let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
                 let at = At { offset: record.offset, time: record.time };
                 events.extend(S::read_event(&record.value).map(|event| Received::of_event(event, &key, partition, at)));

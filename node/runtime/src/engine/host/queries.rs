@@ -160,10 +160,10 @@ fn answer_from_state(replica: &Replica<LeaderMessage>, what: Option<query_call::
             }
         }
         Some(query_call::What::Timers(_)) => {
-            answer.timers = [fitting_timers(state.timers()), fitting_timers(state.effects())].concat();
-            answer.more = state.timers().chain(state.effects()).nth(answer.timers.len()).is_some();
+            answer.timers = [fitting_timers(state.timers()), fitting_timers(state.effects().cloned())].concat();
+            answer.more = state.timers().chain(state.effects().cloned()).nth(answer.timers.len()).is_some();
         }
-        Some(query_call::What::Timer(id)) => answer.timers = Vec::from_iter(state.find_timer(id).cloned()),
+        Some(query_call::What::Timer(id)) => answer.timers = Vec::from_iter(state.find_timer(id)),
         // These queries need the log or a view, so `find_answer` handles them.
         Some(
             query_call::What::Sources(_)
@@ -188,13 +188,13 @@ fn read_aggregate(
 }
 
 /// The first timers, up to a number and a size.
-fn fitting_timers<'a>(timers: impl Iterator<Item = &'a pb::Timer>) -> Vec<pb::Timer> {
+fn fitting_timers(timers: impl Iterator<Item = pb::Timer>) -> Vec<pb::Timer> {
     let mut bytes = 0;
-    let fits = |timer: &&pb::Timer| {
-        bytes += prost::Message::encoded_len(*timer);
+    let fits = |timer: &pb::Timer| {
+        bytes += prost::Message::encoded_len(timer);
         bytes <= MAX_BYTES
     };
-    timers.take(MAX_TIMERS).take_while(fits).cloned().collect()
+    timers.take(MAX_TIMERS).take_while(fits).collect()
 }
 
 /// Copies a dead letter without its command and event, so that a thousand fit into one answer.

@@ -82,7 +82,7 @@ impl Effects {
                     break;
                 }
                 // The timer is not committed yet.
-                if replica.with_state(|applied| applied.timer(timer.id) != Some(timer)) {
+                if replica.with_state(|applied| applied.effect(timer.id) != Some(timer)) {
                     break;
                 }
 
@@ -132,7 +132,7 @@ impl Effects {
     /// Ends the attempts whose timers an operator has cancelled, so that they do not keep their places in their queues.
     pub(super) fn drop_cancelled(&mut self, state: &State) {
         self.running.retain(|_, attempts| {
-            attempts.retain(|timer, _| state.timer(*timer).is_some());
+            attempts.retain(|timer, _| state.effect(*timer).is_some());
             !attempts.is_empty()
         });
     }

@@ -6,7 +6,7 @@
 //! changed the leader state.
 //!
 //! - `routing`: from the event of a source to inputs.
-//! - `answers`: the replies and refusals of a decision.
+//! - `answers`: the replies and refusals of a decision, for clients and for other services.
 //! - `dead_letters`: inputs that cannot be executed, and those that wait behind them.
 //! - `operators`: inputs that an operator removes.
 use super::watchdog::{RuleInput, RuleWatch};
@@ -14,7 +14,7 @@ use crate::{
     engine::replica::{builds::Builds, idempotency::Share},
     service::{
         AnyService, AttemptResult, CodecError, CommandId, DeadLetterKind, Decision, DecisionContext, EncodedInput,
-        EventPosition, Fault, Origin, Place, Refusal, Unreadable, next_occurrence,
+        EventPosition, Fault, Origin, Place, Refusal, ServiceInfo, Unreadable, is_message, next_occurrence,
         state::{Delivered, SourceProgress, State, stable_id},
     },
     telemetry::trace::{self, TraceContext, Traced},
@@ -51,6 +51,8 @@ const FULL_INPUTS: usize = 1024;
 const STEP_BYTES: usize = 64;
 /// Bytes of a record beside its key and value, at most.
 const RECORD_BYTES: usize = 64;
+/// Bytes of the header of a message, at most.
+const MESSAGE_HEADER_BYTES: usize = 96;
 /// How often an input is tried before it becomes a dead letter, if it asks to be retried every time.
 const MAX_ATTEMPTS: u32 = 10;
 /// The largest command of a client that its step stores, in bytes.
@@ -141,6 +143,7 @@ impl Execution<'_> {
     fn client(&self) -> Option<CommandId> {
         match self.cause {
             Cause::Command(_) => self.command_id,
+            _ if let Some(sender) = &self.input.sender => CommandId::from_bytes(&sender.command_id),
             _ => CommandId::from_bytes(&self.letter?.client.as_ref()?.command_id),
         }
     }
@@ -148,6 +151,7 @@ impl Execution<'_> {
     fn origin(&self) -> Origin<'_> {
         let principal = match &self.cause {
             Cause::Command(command) => Some(&command.principal),
+            _ if let Some(sender) = &self.input.sender => Some(&sender.principal),
             _ => self.letter.and_then(|letter| letter.client.as_ref()).map(|client| &client.principal),
         };
 
@@ -214,6 +218,10 @@ impl Executor {
     pub(crate) fn auto_redrive(mut self, delays: Vec<Duration>) -> Self {
         self.auto_redrive = delays;
         self
+    }
+
+    pub(crate) fn service(&self) -> &ServiceInfo {
+        self.service.info()
     }
 
     pub(crate) fn state(&self) -> &State {
@@ -312,6 +320,12 @@ impl Executor {
             self.state.sources.set_first_topic(first.clone());
             self.draft.sources.set_first_topic(first);
         }
+    }
+
+    /// Records [`SourceProgress::first_event`].
+    pub(crate) fn record_first_event(&mut self, source: PartitionId, offset: u64) {
+        self.state.sources.set_first_event(source, offset);
+        self.draft.sources.set_first_event(source, offset);
     }
 
     /// Records which states of a source are executed. The batch must also get the cursor of that source.
@@ -436,7 +450,7 @@ impl Executor {
 
     /// Executes the result of an attempt. The same step deletes its timer, so no second result is executed.
     pub(crate) fn end_attempt(&mut self, id: u64, result: AttemptResult) -> StepResult {
-        let Some(timer) = self.state.timer(id).cloned() else { return StepResult::Added };
+        let Some(timer) = self.state.effect(id).cloned() else { return StepResult::Added };
         let cause = Cause::Effect(id);
         let effect = timer.effect.clone().unwrap_or_default();
         let input = pb::Input { key: timer.key.clone(), trace: timer.trace.clone(), ..pb::Input::default() };
@@ -578,9 +592,10 @@ impl Executor {
     fn add_decision(&mut self, execution: Execution<'_>, decision: Decision) -> StepResult {
         let Decision { events, mut outcome, refusal, .. } = decision;
         let mut records = events.to_records();
+        let event_count = records.len();
+        records.extend(outcome.messages.iter().map(|message| message.to_record(&execution.input.key)));
         let dead_letters = take(&mut outcome.dead_letters).into_iter().map(|letter| self.with_retry_time(letter));
         let mut step = pb::Step {
-            events: records.len() as u32,
             timers: take(&mut outcome.timers),
             cancelled: take(&mut outcome.cancelled),
             follows_from: outcome.follows_from.take(),
@@ -610,17 +625,24 @@ impl Executor {
             return self.mark_as_poison(&execution.cause, execution.input, why);
         }
         let event_format = outcome.event_format;
-        step.answers = match self.encode_answers(&execution, outcome, refusal) {
-            Ok(answers) => answers,
+        match self.add_answers(&execution, outcome, refusal, &mut step) {
+            Ok(replies) => records.extend(replies),
             Err(why) => return self.mark_as_poison(&execution.cause, execution.input, why.to_string()),
-        };
+        }
 
         self.state.event_format = self.state.event_format.max(event_format);
+        self.state.skip_messages(records.len() - event_count);
         step.cause = Some(execution.cause);
+        self.add_with_records(step, records);
+        StepResult::Added
+    }
+
+    /// Adds a step with its events and messages, which must already be in the leader state.
+    fn add_with_records(&mut self, step: pb::Step, mut records: Vec<NewRecord>) {
+        let events = records.len() as u32;
         self.draft.bytes += records.iter().map(|record| size_of_event(record) as usize + RECORD_BYTES).sum::<usize>();
         self.draft.events.append(&mut records);
-        self.add(step);
-        StepResult::Added
+        self.add(pb::Step { events, ..step });
     }
 
     /// Ends an input whose decision does not fit into a batch. `largest` is the size of its largest event, `total` that of the step.
@@ -645,7 +667,7 @@ impl Executor {
             step.parked_by = self.state.first_parked(key).and_then(|input| input.parked_by);
         }
         if let Some(Cause::Effect(id) | Cause::Cancel(pb::Cancel { timer: id, .. })) = &step.cause {
-            let effect = self.state.timer(*id).and_then(|timer| timer.effect.as_ref());
+            let effect = self.state.effect(*id).and_then(|timer| timer.effect.as_ref());
             step.first_timer = effect.map_or(0, |effect| effect.first_timer);
         }
         if let Some(input) = &mut step.parks {
@@ -659,7 +681,8 @@ impl Executor {
 }
 
 fn size_of_event(record: &NewRecord) -> u64 {
-    (record.value.len() + record.key.as_ref().map_or(0, Bytes::len)) as u64
+    let header = if is_message(&record.headers) { MESSAGE_HEADER_BYTES } else { 0 };
+    (record.value.len() + record.key.as_ref().map_or(0, Bytes::len) + header) as u64
 }
 
 /// An answer without a reply of the service, if a caller waits for one.

@@ -2,7 +2,9 @@
 //! tracks the cursor of each: the next offset to read. One task per source decodes the events and *routes* them, which turns them
 //! into commands. The leader gets only the events that have commands for its partition.
 //!
-//! A source without a cursor begins at its [`Start`]. The first batch that names the source records that choice.
+//! A source without a cursor begins at its [`Start`]. The first batch that names the source records that choice. A source with
+//! messages always begins at its first record, because its start could otherwise pass a command or a reply. Its [`Start`] then only says
+//! where its events begin.
 use super::{
     LeaderContext, LeaderMessage,
     executor::{Executor, RoutedEvent, Router, StepResult},
@@ -12,7 +14,7 @@ use super::{
 use crate::service::{Refusal, ServiceInfo, state::State};
 use crate::{
     engine::start::{MergingReader, SourcePosition},
-    service::Start,
+    service::{Start, is_message},
 };
 use corduroy_log::{
     CLUSTER_TOPIC, Consistency, LogError, PartitionId, PlacedBatch, Record, Retention, Subscription, Topic,
@@ -57,6 +59,8 @@ pub(crate) struct SourceEvents {
 enum Entry {
     /// See [`SourceProgress::first_topic`](crate::service::state::SourceProgress::first_topic).
     FirstTopic(pb::FirstTopic),
+    /// See [`SourceProgress::first_event`](crate::service::state::SourceProgress::first_event).
+    FirstEvent { source: PartitionId, offset: u64 },
     /// Executes an event or a state, if there is one, and moves the position of a source.
     Advance { source: PartitionId, event: Option<RoutedEvent>, to: SourcePosition },
 }
@@ -146,7 +150,9 @@ impl Sources {
         let start = if start == Start::Latest && is_later { Start::Earliest } else { start };
         // The first record of a topic with a retention can go at any moment. Replicas with an earlier build keep it for this source
         // only once the first topic is recorded.
-        let may_choose = start != Start::Earliest || topic.retention == Retention::ALL || first_topic.is_some();
+        let has_messages = executor.service().message_topics.contains(topic.name.as_str());
+        let is_from_first = start == Start::Earliest || has_messages;
+        let may_choose = !is_from_first || topic.retention == Retention::ALL || first_topic.is_some();
 
         let ReaderContext { name, leaders, watched, .. } = &self.context;
         for number in 0..topic.partitions.len() as u32 {
@@ -169,6 +175,8 @@ impl Sources {
                 topic: topic.name.as_str().into(),
                 source,
                 start,
+                has_messages,
+                first_event: executor.state().sources.first_event(source),
                 router: executor.router(topic.id, watch.clone()),
                 watch,
                 ahead: task.ahead.clone(),
@@ -226,6 +234,7 @@ impl Sources {
             match read.entries.pop_front() {
                 None => drop(self.events.pop_front()),
                 Some(Entry::FirstTopic(first)) => executor.record_first_topic(first),
+                Some(Entry::FirstEvent { source, offset }) => executor.record_first_event(source, offset),
                 Some(Entry::Advance { source, event, to }) => {
                     if event.is_some_and(|event| executor.execute_routed(event) == StepResult::Poison) {
                         return StepResult::Poison;
@@ -288,6 +297,8 @@ struct Collector {
     records: VecDeque<Record>,
     /// Offset of the next record to route.
     next: u64,
+    /// Of the records below this offset, only messages are routed.
+    first_event: u64,
 }
 
 /// The events of the next read.
@@ -311,7 +322,7 @@ struct UndecodableBatch {
 
 impl Collector {
     fn new(topic: Arc<str>, partition: u32, router: Router, next: u64) -> Self {
-        Collector { topic, partition, router, batches: VecDeque::new(), records: VecDeque::new(), next }
+        Collector { topic, partition, router, batches: VecDeque::new(), records: VecDeque::new(), next, first_event: 0 }
     }
 
     fn is_empty(&self) -> bool {
@@ -320,10 +331,15 @@ impl Collector {
 
     /// Routes records until none is left or the read is full.
     fn route(&mut self, read: &mut Collected) -> Result<(), UndecodableBatch> {
-        let Collector { topic, partition, router, batches, records, next } = self;
+        let Collector { topic, partition, router, batches, records, next, first_event } = self;
         while read.bytes < MAX_COLLECTED_BYTES {
             if let Some(record) = records.pop_front() {
                 let offset = record.offset;
+                *next = offset + 1;
+                if offset < *first_event && !is_message(&record.headers) {
+                    continue;
+                }
+
                 let source = pb::SourceCause {
                     topic: topic.to_string(),
                     partition: *partition,
@@ -332,7 +348,6 @@ impl Collector {
                     is_state: false,
                 };
                 let event = router(source, record);
-                *next = offset + 1;
                 if event.bytes > 0 {
                     read.bytes += event.bytes;
                     read.is_due |= !event.can_wait;
@@ -401,6 +416,10 @@ struct Reader {
     topic: Arc<str>,
     source: PartitionId,
     start: Start,
+    /// The service exchanges commands and replies with that of the source.
+    has_messages: bool,
+    /// See [`Collector::first_event`].
+    first_event: u64,
     router: Router,
     watch: RuleWatch,
     ahead: Arc<Semaphore>,
@@ -433,20 +452,36 @@ impl Reader {
         let mut subscription =
             subscription.with_retry_pauses(config.backoff, config.backoff * 2_u32.pow(BACKOFF_DOUBLINGS));
 
+        let mut first_event = self.first_event;
         let position = match from {
             Some(position) => position,
-            None => self.choose_start().await?,
+            None if self.has_messages && self.start == Start::Latest => {
+                first_event = self.choose_first_event().await?;
+                self.choose_start(Start::Earliest).await?
+            }
+            None => self.choose_start(self.start).await?,
         };
         let offset = if position.delivered.is_all() { position.offset } else { self.read_states(position).await? };
 
         subscription.skip_to(offset);
-        self.read_events(subscription).await
+        self.read_events(subscription, first_event).await
     }
 
-    async fn choose_start(&self) -> Result<SourcePosition, ReadError> {
+    async fn choose_first_event(&self) -> Result<u64, ReadError> {
+        let log = &self.context.leaders.log;
+        let chosen = SourcePosition::choose(log, &self.topic, self.source.partition(), self.start).await;
+        let offset = chosen.map_err(ReadError::Log)?.offset;
+
+        let entries = [Entry::FirstEvent { source: self.source, offset }].into();
+        let _permit = self.permit().await;
+        self.context.mailbox.send(LeaderMessage::Events(SourceEvents { entries, _permit })).ok();
+        Ok(offset)
+    }
+
+    async fn choose_start(&self, start: Start) -> Result<SourcePosition, ReadError> {
         let log = &self.context.leaders.log;
         // Nothing is recorded yet, so the next reader can choose again, also after a trim.
-        let chosen = SourcePosition::choose(log, &self.topic, self.source.partition(), self.start).await;
+        let chosen = SourcePosition::choose(log, &self.topic, self.source.partition(), start).await;
         let position = chosen.map_err(ReadError::Log)?;
 
         let permit = self.permit().await;
@@ -491,10 +526,13 @@ impl Reader {
     }
 
     /// Collects events that can wait, so that they are executed together.
-    async fn read_events(&self, mut subscription: Subscription) -> Result<Infallible, ReadError> {
+    async fn read_events(&self, mut subscription: Subscription, first_event: u64) -> Result<Infallible, ReadError> {
         let source = self.source;
         let from = subscription.next_offset();
-        let mut collector = Collector::new(self.topic.clone(), source.partition(), self.router.clone(), from);
+        let mut collector = Collector {
+            first_event,
+            ..Collector::new(self.topic.clone(), source.partition(), self.router.clone(), from)
+        };
 
         loop {
             self.reporter.report(true, format!("at offset {}", collector.next));

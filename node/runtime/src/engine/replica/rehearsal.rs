@@ -1,5 +1,5 @@
 //! A *rehearsal* tests a new build before it is deployed. It applies the log of a backup to an empty replica, and then reads all that
-//! the partition has stored for later: timers, effects, dead letters, blocked inputs, and the positions in its sources.
+//! the partition has stored for later: aggregates, timers, effects, dead letters, blocked inputs, and the positions in its sources.
 use super::{Replica, ReplicaMachine};
 use crate::{
     config::StateLimits,
@@ -45,8 +45,7 @@ impl RehearsalResult {
     /// The result for a service that the backup does not have.
     pub(crate) fn of_new_service(service: &ServiceInfo, backup: &BackupReplay, kept: &KeptOffsets) -> Self {
         let name = service.name;
-        let sources =
-            service.starts.iter().filter_map(|(topic, start)| describe_new_source(name, topic, *start, backup, kept));
+        let sources = service.event_topics.iter().filter_map(|topic| describe_new_source(service, topic, backup, kept));
         let warnings = [format!("{name} is new, and begins without any state")].into_iter().chain(sources).collect();
         RehearsalResult { service: name.into(), partition: None, events: 0, compared: 0, failure: None, warnings }
     }
@@ -75,12 +74,18 @@ enum StoredError {
     Command { kind: &'static str, key: String, why: Unreadable },
     #[error("cannot read the effect {name} in a {kind} of {key:?}: {why}")]
     Effect { kind: &'static str, name: String, key: String, why: CodecError },
+    #[error("cannot continue {key:?}{}: {why}", and_more(*others))]
+    Aggregate { key: String, why: CodecError, others: usize },
     #[error("it would continue to read {name} at offset {cursor}, but the records before {start} are deleted")]
     Trimmed { name: String, cursor: u64, start: u64 },
     #[error(
         "it has got only some of the states of {name}: declare the source with `states_and_events` until it has all"
     )]
     StatesLeft { name: String },
+}
+
+fn and_more(count: usize) -> String {
+    if count == 0 { String::new() } else { format!(" (and {count} more)") }
 }
 
 /// The offsets that the partitions of sources keep, as far as the backup has them.
@@ -202,20 +207,37 @@ impl<'a> StoredInput<'a> {
 
 impl Stored<'_> {
     fn check(&self, effects: &EffectFunctions) -> Result<(), StoredError> {
-        self.inputs().try_for_each(|input| self.check_input(&input, effects))?;
+        self.check_aggregates()?;
+
+        // A new build sets its declared schedules again.
+        for timer in self.state.timers().filter(|timer| !is_declared_schedule(timer)) {
+            self.check_input(&StoredInput::of_timer(&timer), effects)?;
+        }
+        self.other_inputs().try_for_each(|input| self.check_input(&input, effects))?;
         self.check_cursors()
     }
 
-    fn inputs(&self) -> impl Iterator<Item = StoredInput<'_>> {
-        // A new build sets its declared schedules again.
-        let timers = self.state.timers().filter(|timer| !is_declared_schedule(timer)).chain(self.state.effects());
+    fn check_aggregates(&self) -> Result<(), StoredError> {
+        let rows = self.state.rows("", None);
+        let mut failures = rows.filter_map(|(key, row)| {
+            let why = self.service.check_state(&self.state, &key, &row).err()?;
+            Some((key.to_string(), why))
+        });
+        match failures.next() {
+            Some((key, why)) => Err(StoredError::Aggregate { key, why, others: failures.count() }),
+            None => Ok(()),
+        }
+    }
+
+    /// The effects, blocked inputs and dead letters.
+    fn other_inputs(&self) -> impl Iterator<Item = StoredInput<'_>> {
         let blocked = self.state.parked().flat_map(|(_, inputs)| inputs);
         // The running build may not be able to read an invalid one either.
         let letters = self.state.letters().filter(|letter| letter.reason != DeadLetterKind::Invalid.name());
 
         let blocked = blocked.filter_map(|input| StoredInput::of_input("blocked input", input));
         let letters = letters.filter_map(|letter| StoredInput::of_input("dead letter", letter.input.as_ref()?));
-        timers.map(StoredInput::of_timer).chain(blocked).chain(letters)
+        self.state.effects().map(StoredInput::of_timer).chain(blocked).chain(letters)
     }
 
     fn check_input(&self, input: &StoredInput<'_>, effects: &EffectFunctions) -> Result<(), StoredError> {
@@ -255,29 +277,30 @@ impl Stored<'_> {
 
     /// Describes the sources that this build adds or drops.
     fn changed_sources(&self) -> Vec<String> {
-        let ServiceInfo { name, starts, .. } = self.service.info();
+        let service @ ServiceInfo { name, starts, event_topics, .. } = self.service.info();
         let read: BTreeSet<&str> = self.cursors.keys().filter_map(|source| self.backup.topic_of(*source)).collect();
 
         let dropped = read.iter().filter(|topic| !starts.contains_key(**topic));
         let dropped =
             dropped.map(|topic| format!("{name} no longer reads {topic}, so a retention there no longer waits for it"));
-        let added = starts.iter().filter(|(topic, _)| !read.contains(topic.as_str()));
-        let added = added.filter_map(|(topic, start)| describe_new_source(name, topic, *start, self.backup, self.kept));
+        let added = event_topics.iter().filter(|topic| !read.contains(topic.as_str()));
+        let added = added.filter_map(|topic| describe_new_source(service, topic, self.backup, self.kept));
         dropped.chain(added).collect()
     }
 }
 
 /// Says what a service will get from a source that it has not read before. `None`: the topic has no records yet.
 fn describe_new_source(
-    service: &str,
+    service: &ServiceInfo,
     topic: &str,
-    start: Start,
     backup: &BackupReplay,
     kept: &KeptOffsets,
 ) -> Option<String> {
     let offsets = || backup.partitions_of(topic).filter_map(|source| kept.get(&source));
     offsets().find(|kept| kept.end > 0)?;
 
+    let start = service.starts[topic];
+    let service = service.name;
     let records: u64 = offsets().map(|kept| kept.end - kept.start).sum();
     Some(match start {
         Start::Earliest => {

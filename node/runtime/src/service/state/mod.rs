@@ -4,7 +4,10 @@
 //!
 //! This file treats aggregates as bytes, so it is compiled once. `typed` has the methods that need the types of a service, and
 //! `migration` those for states of other builds.
-use self::aggregates::{AggregateSize, Aggregates, OtherRows, Row, hash_of};
+use self::{
+    aggregates::{AggregateSize, Aggregates, OtherRows, Row, hash_of},
+    timers::Timers,
+};
 use super::{CodecError, Storable, encoded};
 use bytes::Bytes;
 use corduroy_log::{Table, TableImage, Timestamp};
@@ -18,6 +21,7 @@ pub(crate) mod aggregates;
 mod memory_limit;
 mod migration;
 mod source_progress;
+mod timers;
 mod typed;
 
 pub(crate) use memory_limit::{MemoryLimit, ScratchTable};
@@ -79,7 +83,7 @@ impl Clone for AnyPartition {
 
 /// The state of a partition.
 ///
-/// **Invariant**: `hash` is the sum of the hashes of all timers, dead letters, parked inputs and skipped events. It does not
+/// **Invariant**: `hash` is the sum of the hashes of all timers, dead letters, parked inputs, deferred replies and skipped events. It does not
 /// depend on their order.
 #[derive(Clone)]
 pub(crate) struct State {
@@ -91,13 +95,11 @@ pub(crate) struct State {
     /// The table includes all events below this offset, and perhaps later ones.
     table_end: u64,
     time: Timestamp,
-    timers: OrdMap<u64, Arc<pb::Timer>>,
-    /// The timers that are not effects.
-    timers_due: OrdSet<Due>,
-    /// The timers of effects, by queue.
+    timers: Timers,
+    /// The timers of effects, by id. They share their ids with the other timers.
+    effects: OrdMap<u64, Arc<pb::Timer>>,
+    /// The same, by queue.
     effects_due: OrdMap<EffectQueue, OrdSet<Due>>,
-    /// Ids of timers, by name and key.
-    timer_ids: OrdMap<(String, String), u64>,
     next_timer: u64,
     letters: OrdMap<u64, Arc<pb::DeadLetter>>,
     /// Automatic retries of dead letters.
@@ -108,6 +110,8 @@ pub(crate) struct State {
     blocked: OrdMap<Arc<str>, u64>,
     next_letter: u64,
     parked: OrdMap<Arc<str>, Vector<Arc<pb::Input>>>,
+    /// The services that wait for deferred replies, by the ids of their commands.
+    deferred: OrdMap<Bytes, Arc<pb::Sender>>,
     /// The events of sources that an operator has skipped, until they are read. Usually there are none.
     skipped: Vector<Arc<pb::SkippedEvent>>,
     /// See [`Service::PARKS`](super::Service::PARKS).
@@ -133,10 +137,9 @@ impl State {
             end: 0,
             table_end: 0,
             time: Timestamp::default(),
-            timers: OrdMap::new(),
-            timers_due: OrdSet::new(),
+            timers: Timers::default(),
+            effects: OrdMap::new(),
             effects_due: OrdMap::new(),
-            timer_ids: OrdMap::new(),
             next_timer: 1,
             letters: OrdMap::new(),
             letters_due: OrdSet::new(),
@@ -144,6 +147,7 @@ impl State {
             blocked: OrdMap::new(),
             next_letter: 1,
             parked: OrdMap::new(),
+            deferred: OrdMap::new(),
             skipped: Vector::new(),
             parks,
             hash: 0,
@@ -192,14 +196,13 @@ impl State {
     }
 
     /// The next timer, if it is due at this time.
-    pub(crate) fn due_timer(&self, by: Timestamp) -> Option<Arc<pb::Timer>> {
-        let due = self.timers_due.get_min()?;
-        (due.time <= by.0).then(|| self.timers.get(&due.id).expect("a due timer exists").clone())
+    pub(crate) fn due_timer(&self, by: Timestamp) -> Option<pb::Timer> {
+        self.timers.get(self.timers.first().filter(|due| due.time <= by.0)?.id)
     }
 
     /// Log time of the next timer or automatic retry.
     pub(crate) fn next_due(&self) -> Option<u64> {
-        [&self.timers_due, &self.letters_due].into_iter().filter_map(|due| due.get_min()).map(|due| due.time).min()
+        [self.timers.first(), self.letters_due.get_min()].into_iter().flatten().map(|due| due.time).min()
     }
 
     /// The next dead letter to be retried automatically, if that is due at this time.
@@ -212,32 +215,33 @@ impl State {
         self.next_timer
     }
 
-    pub(crate) fn timers(&self) -> impl Iterator<Item = &pb::Timer> {
-        self.timers_due.iter().filter_map(|due| self.timers.get(&due.id)).map(|timer| &**timer)
+    /// The timers that are no effects, the earliest first.
+    pub(crate) fn timers(&self) -> impl Iterator<Item = pb::Timer> {
+        self.timers.by_time()
     }
 
-    pub(crate) fn timer(&self, id: u64) -> Option<&Arc<pb::Timer>> {
-        self.timers.get(&id)
+    /// The next attempt of an effect, by the id of its timer.
+    pub(crate) fn effect(&self, id: u64) -> Option<&Arc<pb::Timer>> {
+        self.effects.get(&id)
     }
 
-    /// A timer by its id, or an effect by its [`stable_id`]. May look at all effects.
-    pub(crate) fn find_timer(&self, id: u64) -> Option<&pb::Timer> {
-        self.timer(id).map(|timer| &**timer).or_else(|| self.effects().find(|timer| stable_id(timer) == id))
+    /// A timer or an effect by its id, or an effect by its [`stable_id`]. May look at all effects.
+    pub(crate) fn find_timer(&self, id: u64) -> Option<pb::Timer> {
+        self.timers.get(id).or_else(|| self.effects().find(|timer| timer.id == id || stable_id(timer) == id).cloned())
     }
 
     pub(crate) fn timer_id(&self, name: &str, key: &str) -> Option<u64> {
-        self.timer_ids.get(&(name.to_owned(), key.to_owned())).copied()
+        self.timers.find(name, key)
     }
 
-    /// The timers whose names begin with a prefix.
-    pub(crate) fn timers_named(&self, prefix: &'static str) -> impl Iterator<Item = &pb::Timer> {
-        let named = self.timer_ids.range((prefix.to_owned(), String::new())..);
-        named.take_while(move |((name, _), _)| name.starts_with(prefix)).map(|(_, id)| &*self.timers[id])
+    /// The timers whose names begin with `_`, which rules cannot set.
+    pub(crate) fn reserved_timers(&self) -> impl Iterator<Item = pb::Timer> {
+        self.timers.reserved()
     }
 
     /// The next attempts of the effects in each queue, the earliest first.
     pub(crate) fn effect_queues(&self) -> impl Iterator<Item = (&EffectQueue, impl Iterator<Item = &Arc<pb::Timer>>)> {
-        self.effects_due.iter().map(|(queue, due)| (queue, due.iter().map(|due| &self.timers[&due.id])))
+        self.effects_due.iter().map(|(queue, due)| (queue, due.iter().map(|due| &self.effects[&due.id])))
     }
 
     pub(crate) fn effects(&self) -> impl Iterator<Item = &pb::Timer> {
@@ -267,6 +271,11 @@ impl State {
 
     pub(crate) fn first_parked(&self, key: &str) -> Option<&Arc<pb::Input>> {
         self.parked.get(key)?.front()
+    }
+
+    /// The service that waits for the deferred reply to a command.
+    pub(crate) fn deferred_sender(&self, command_id: &[u8]) -> Option<&pb::Sender> {
+        self.deferred.get(command_id).map(|sender| &**sender)
     }
 
     pub(crate) fn skipped(&self) -> impl Iterator<Item = &pb::SkippedEvent> {
@@ -362,6 +371,11 @@ impl State {
         self.end = end;
     }
 
+    /// Passes the offsets of some messages to other services.
+    pub(crate) fn skip_messages(&mut self, count: usize) {
+        self.end += count as u64;
+    }
+
     /// Sets the log time of the next batch.
     pub(crate) fn set_time(&mut self, time: Timestamp) {
         self.time = time;
@@ -399,6 +413,13 @@ impl State {
         if let Some(input) = step.parks.as_deref() {
             self.park(input.clone());
         }
+
+        if let Some(sender) = step.defers.as_deref() {
+            self.add_deferred(sender.clone());
+        }
+        for command_id in &step.replies {
+            self.remove_deferred(command_id);
+        }
     }
 
     fn add_timer(&mut self, timer: &pb::Timer) {
@@ -408,31 +429,26 @@ impl State {
     }
 
     fn insert_timer(&mut self, timer: pb::Timer) {
-        self.hash = self.hash.wrapping_add(hash_of("timer", &timer.encode_to_vec()));
+        let encoded = timer.encode_to_vec();
+        self.hash = self.hash.wrapping_add(hash_of("timer", &encoded));
 
-        match queue_of(&timer) {
-            Some(queue) => self.effects_due.entry(queue).or_default().insert(Due::of_timer(&timer)),
-            None => self.timers_due.insert(Due::of_timer(&timer)),
-        };
-        if !timer.name.is_empty() {
-            self.timer_ids.insert((timer.name.clone(), timer.key.clone()), timer.id);
-        }
-
-        self.timers.insert(timer.id, Arc::new(timer));
+        let Some(queue) = queue_of(&timer) else { return self.timers.insert(&timer, &encoded) };
+        self.effects_due.entry(queue).or_default().insert(Due::of_timer(&timer));
+        self.effects.insert(timer.id, Arc::new(timer));
     }
 
     fn remove_timer(&mut self, id: u64) {
-        let Some(timer) = self.timers.remove(&id) else { return };
+        if let Some(encoded) = self.timers.remove(id) {
+            self.hash = self.hash.wrapping_sub(hash_of("timer", &encoded));
+        }
+        let Some(timer) = self.effects.remove(&id) else { return };
         self.hash = self.hash.wrapping_sub(hash_of("timer", &timer.encode_to_vec()));
 
-        self.timers_due.remove(&Due::of_timer(&timer));
-        self.timer_ids.remove(&(timer.name.clone(), timer.key.clone()));
-        if let Some(queue) = queue_of(&timer) {
-            let due = &mut self.effects_due[&queue];
-            due.remove(&Due::of_timer(&timer));
-            if due.is_empty() {
-                self.effects_due.remove(&queue);
-            }
+        let queue = queue_of(&timer).expect("it is the timer of an effect");
+        let due = &mut self.effects_due[&queue];
+        due.remove(&Due::of_timer(&timer));
+        if due.is_empty() {
+            self.effects_due.remove(&queue);
         }
     }
 
@@ -502,6 +518,18 @@ impl State {
         }
     }
 
+    fn add_deferred(&mut self, sender: pb::Sender) {
+        self.hash = self.hash.wrapping_add(hash_of("deferred", &sender.encode_to_vec()));
+        // Copied, because the id may keep the memory of its whole batch.
+        let command_id = Bytes::copy_from_slice(&sender.command_id);
+        self.deferred.insert(command_id.clone(), Arc::new(pb::Sender { command_id, ..sender }));
+    }
+
+    fn remove_deferred(&mut self, command_id: &Bytes) {
+        let Some(sender) = self.deferred.remove(command_id) else { return };
+        self.hash = self.hash.wrapping_sub(hash_of("deferred", &sender.encode_to_vec()));
+    }
+
     fn add_skipped(&mut self, event: pb::SkippedEvent) {
         self.remove_skipped(&event.topic, event.partition, event.offset);
         self.hash = self.hash.wrapping_add(hash_of("skipped", &event.encode_to_vec()));
@@ -527,6 +555,8 @@ impl State {
             key: key.to_owned(),
             inputs: inputs.iter().map(|input| (**input).clone()).collect(),
         });
+        let mut timers = Vec::from_iter(self.timers().chain(self.effects().cloned()));
+        timers.sort_unstable_by_key(|timer| timer.id);
 
         pb::ServiceState {
             end: self.end,
@@ -535,12 +565,13 @@ impl State {
             sum: self.aggregates.sum(),
             bytes: self.bytes(),
             partition: self.encoded_partition().into(),
-            timers: self.timers.values().map(|timer| (**timer).clone()).collect(),
+            timers,
             next_timer: self.next_timer,
             letters: self.letters().cloned().collect(),
             next_letter: self.next_letter,
             parked: parked.collect(),
             skipped: self.skipped().cloned().collect(),
+            deferred: self.deferred.values().map(|sender| (**sender).clone()).collect(),
             commands: None,
             hash: self.hash(),
             writer: None,
@@ -590,6 +621,7 @@ impl State {
             parked.inputs.iter().for_each(|input| state.park(input.clone()));
         }
         encoded.skipped.iter().for_each(|event| state.add_skipped(event.clone()));
+        encoded.deferred.iter().for_each(|sender| state.add_deferred(sender.clone()));
         state.next_timer = encoded.next_timer;
         state.next_letter = encoded.next_letter;
         state.sources.apply(encoded.sources.as_ref());

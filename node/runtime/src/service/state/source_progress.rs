@@ -43,11 +43,12 @@ impl Delivered {
 pub(crate) struct SourceProgress {
     first_topics: OrdMap<String, pb::FirstTopic>,
     delivered: OrdMap<PartitionId, Delivered>,
+    first_events: OrdMap<PartitionId, u64>,
 }
 
 impl SourceProgress {
     pub(crate) fn is_empty(&self) -> bool {
-        self.first_topics.is_empty() && self.delivered.is_empty()
+        self.first_topics.is_empty() && self.delivered.is_empty() && self.first_events.is_empty()
     }
 
     /// The id of the topic with this name when the partition first had it as a source, or 0 if there was no such topic. Ids only
@@ -74,6 +75,15 @@ impl SourceProgress {
         self.delivered.insert(source, delivered);
     }
 
+    /// The offset below which only the messages of a source count, and not its events.
+    pub(crate) fn first_event(&self, source: PartitionId) -> u64 {
+        self.first_events.get(&source).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn set_first_event(&mut self, source: PartitionId, offset: u64) {
+        self.first_events.insert(source, offset);
+    }
+
     /// `None`: it is empty.
     pub(crate) fn encode(&self) -> Option<pb::SourceProgress> {
         let first_topics = self.first_topics.values().cloned();
@@ -82,9 +92,14 @@ impl SourceProgress {
             last_key: delivered.last_key().map(str::to_owned),
             is_complete: delivered.is_all(),
         });
+        let first_events =
+            self.first_events.iter().map(|(source, &offset)| pb::FirstEvent { partition: source.0, offset });
 
-        (!self.is_empty())
-            .then(|| pb::SourceProgress { first_topics: first_topics.collect(), states: states.collect() })
+        (!self.is_empty()).then(|| pb::SourceProgress {
+            first_topics: first_topics.collect(),
+            states: states.collect(),
+            first_events: first_events.collect(),
+        })
     }
 
     /// Applies what a batch or a checkpoint has stored.
@@ -92,6 +107,9 @@ impl SourceProgress {
         let Some(stored) = stored else { return };
         for topic in &stored.first_topics {
             self.set_first_topic(topic.clone());
+        }
+        for first in &stored.first_events {
+            self.set_first_event(PartitionId(first.partition), first.offset);
         }
 
         for states in &stored.states {

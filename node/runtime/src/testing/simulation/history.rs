@@ -3,7 +3,7 @@
 use super::plan::{EffectFault, SentCommand};
 use crate::{
     Registry,
-    service::{CommandId, Content, Contract, Refusal, Service, Storable, state::State},
+    service::{CommandId, Content, Contract, Refusal, Service, Storable, is_message, state::State},
     testing::Keyed,
 };
 use corduroy_log::{CommittedEntry, Record, Timestamp, testing::Sim as World};
@@ -37,11 +37,17 @@ struct PartitionHistory {
     timers: BTreeMap<u64, pb::Timer>,
 }
 
-/// The events of one step.
+/// The events and messages of one step.
 struct Decision {
     service: &'static str,
     partition: u32,
     events: Vec<Record>,
+}
+
+impl Decision {
+    fn without_messages(&self) -> impl Iterator<Item = &Record> {
+        self.events.iter().filter(|record| !is_message(&record.headers))
+    }
 }
 
 /// The input of a step, for the timeline.
@@ -256,7 +262,7 @@ impl<O> End<O> {
     pub fn events<C: Contract>(&self) -> Vec<Keyed<C::Event>> {
         self.require(C::NAME);
         let own = self.decisions.iter().filter(|decision| decision.service == C::NAME);
-        own.flat_map(|decision| &decision.events)
+        own.flat_map(Decision::without_messages)
             .map(|record| Keyed { key: key_of(record), value: event_of::<C>(record) })
             .collect()
     }
@@ -280,10 +286,11 @@ impl<O> End<O> {
         for decision in self.decisions.iter().filter(|decision| decision.service == S::NAME) {
             let state = partitions.entry(decision.partition).or_insert_with(|| State::new::<S>().strict());
             let mut changed = Vec::new();
-            for record in &decision.events {
+            for record in decision.without_messages() {
                 let key = key_of(record);
                 let event = event_of::<S>(record);
                 state.set_time(record.time);
+                state.set_end(record.offset);
                 state.apply_new_event::<S>(&key, &event);
                 changed.extend(S::concerns(&key, &event).into_iter().map(str::to_owned));
             }

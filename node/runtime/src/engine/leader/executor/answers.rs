@@ -3,19 +3,63 @@
 //!
 //! The exception is a large *implicit* reply, which by default is the whole state. The log stores only a marker for it, or each
 //! command would cost the size of its aggregate. `leader/replies.rs` gives such a reply to its caller.
-use super::{Execution, Executor, plain_answer};
-use crate::service::{CodecError, CommandId, Outcome, Refusal, Reply};
-use corduroy_log::world::panic_message;
+//!
+//! The answer to the command of another service becomes a message, which that service reads from this topic.
+use super::{Execution, Executor, plain_answer, size_of_event};
+use crate::service::{CodecError, CommandId, Message, Outcome, Payload, Refusal, Reply};
+use crate::telemetry::trace;
+use corduroy_log::{NewRecord, world::panic_message};
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
-use prost::Message;
+use prost::Message as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The largest implicit reply that is stored in the log.
 const MAX_STORED_REPLY: usize = 4 << 10;
 
 impl Executor {
-    /// The answers to an input, whose events must be in the leader state. The error says why they cannot be stored.
-    pub(super) fn encode_answers(
+    /// Adds the answers for clients to the step of an input, and returns those for other services. The events of the input must be in
+    /// the leader state. The error says why the answers cannot be stored.
+    pub(super) fn add_answers(
+        &mut self,
+        execution: &Execution<'_>,
+        outcome: Outcome,
+        refusal: Option<Refusal>,
+        step: &mut pb::Step,
+    ) -> Result<Vec<NewRecord>, CodecError> {
+        let mut messages = Vec::new();
+        let mut waiting = execution.input.sender.clone();
+        for answer in self.encode_answers(execution, outcome, refusal)? {
+            if let Some(sender) = waiting.take_if(|sender| sender.command_id == answer.id) {
+                messages.push(reply_message(&sender, answer));
+            } else if let Some(sender) =
+                self.state.deferred_sender(&answer.id).filter(|_| !step.replies.contains(&answer.id))
+            {
+                step.replies.push(answer.id.clone());
+                messages.push(reply_message(sender, answer));
+            } else {
+                step.answers.push(answer);
+            }
+        }
+        step.defers = waiting;
+
+        let mut records = Vec::from_iter(messages.iter().map(|message| message.to_record(&execution.input.key)));
+        let limit = self.event_limit.min(self.input_limit);
+        let bytes = records.iter().map(size_of_event).sum::<u64>();
+        let answer_bytes = step.answers.iter().map(|answer| answer.encoded_len() as u64).sum::<u64>();
+        if bytes > 0 && bytes + answer_bytes > limit {
+            return Err(CodecError::new(format!("{bytes} bytes of replies to services: at most {limit} are allowed")));
+        }
+
+        // As for events, the trace ends here if its context does not fit.
+        let has_room = bytes + answer_bytes + trace::STORED_BYTES * records.len() as u64 <= limit;
+        if let Some(trace) = execution.trace.filter(|_| has_room) {
+            records.iter_mut().for_each(|record| record.headers.push(trace.to_header()));
+            self.draft.bytes += trace::STORED_BYTES as usize * records.len();
+        }
+        Ok(records)
+    }
+
+    fn encode_answers(
         &mut self,
         execution: &Execution<'_>,
         outcome: Outcome,
@@ -27,7 +71,7 @@ impl Executor {
             (Some(client), Some(refusal)) => replies.push((client, Reply::Refusal(refusal))),
             (Some(client), None) if !deferred && replies.iter().all(|(other, _)| *other != client) => {
                 replies.push((client, self.service.implicit_reply(&execution.input.key)));
-                is_last_implicit = true;
+                is_last_implicit = execution.input.sender.is_none();
             }
             _ => {}
         }
@@ -40,7 +84,7 @@ impl Executor {
             self.set_aside_if_large(implicit, &execution.input.key);
         }
 
-        let bytes = answers.iter().map(Message::encoded_len).sum::<usize>() as u64;
+        let bytes = answers.iter().map(pb::Answer::encoded_len).sum::<usize>() as u64;
         if bytes > self.input_limit {
             return Err(CodecError::new(format!("{bytes} bytes of answers: at most {} are allowed", self.input_limit)));
         }
@@ -72,4 +116,13 @@ impl Executor {
         let outcome = reply.encode(&self.state, &self.place);
         pb::Answer { id: command_id.to_bytes(), outcome: Some(outcome), positions: positions.to_vec() }
     }
+}
+
+fn reply_message(sender: &pb::Sender, answer: pb::Answer) -> Message {
+    let result = match answer.outcome {
+        Some(answer::Outcome::Reply(reply)) => Ok(Payload::from_bytes(&reply)),
+        Some(answer::Outcome::Refusal(refusal)) => Err(Refusal(refusal)),
+        other => unreachable!("a reply to a service is stored in full, but this is {other:?}"),
+    };
+    Message::reply(sender, result)
 }

@@ -4,7 +4,7 @@
 //!
 //! The command of a client is redriven in the name of that client. Its answer then replaces the fault that the idempotency key had.
 use super::{Executor, PoisonInput, StepResult, routing::route};
-use crate::service::{CommandId, DeadLetterKind, Fault, Refusal};
+use crate::service::{CommandId, DeadLetterKind, Fault, Message, Refusal};
 use corduroy_log::Timestamp;
 use corduroy_proto::runtime::{self as pb, answer, step::Cause};
 use prost::Message as _;
@@ -82,6 +82,7 @@ impl Executor {
     }
 
     /// Discards a dead letter. If it is the command of a client, its idempotency key then says that it never takes effect.
+    /// A service that has sent it gets the same refusal.
     pub(crate) fn discard(&mut self, cause: pb::CommandCause, letter: u64, reason: String) -> StepResult {
         let command_id = self.add_command(&cause);
         let Some(found) = self.state.letter(letter) else {
@@ -92,10 +93,14 @@ impl Executor {
         let client = found.client.as_ref().and_then(|client| CommandId::from_bytes(&client.command_id));
         let discarded =
             Refusal::new("fault", "the service failed, and an operator has discarded the request: it has no effect");
+        let reply = found.input.as_ref().and_then(|input| {
+            Some(Message::reply(input.sender.as_ref()?, Err(discarded.clone())).to_record(&input.key))
+        });
         let answers = [super::plain_answer(command_id, Ok(())), super::plain_answer(client, Err(discarded))].concat();
 
         let discard = Cause::Discard(pb::Discard { letter, reason, command: Some(cause) });
-        self.add(pb::Step { cause: Some(discard), answers, ..pb::Step::default() });
+        self.state.skip_messages(reply.iter().count());
+        self.add_with_records(pb::Step { cause: Some(discard), answers, ..pb::Step::default() }, Vec::from_iter(reply));
         StepResult::Added
     }
 

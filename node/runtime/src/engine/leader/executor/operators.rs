@@ -19,7 +19,7 @@ impl Executor {
 
     /// Deletes a timer. An effect becomes a dead letter, and the result of its running attempt is ignored.
     pub(crate) fn cancel(&mut self, cause: pb::CommandCause, call: pb::CancelCall) -> StepResult {
-        let Some(timer) = self.state.find_timer(call.timer).cloned() else {
+        let Some(timer) = self.state.find_timer(call.timer) else {
             let why = "the timer or effect is not pending: it has ended, was replaced, or has never existed";
             return self.refuse(cause, Refusal::new("unknown-timer", why));
         };

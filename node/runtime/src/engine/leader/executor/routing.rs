@@ -118,6 +118,7 @@ pub(super) fn route(
             command,
             source: Some(source.clone()),
             trace: trace.clone(),
+            sender: routes.sender.clone(),
             ..pb::Input::default()
         });
     }

@@ -1,7 +1,7 @@
 //! The seat booking, with a second read model: in a PostgreSQL database that all nodes share.
 //!
 //! ```text
-//! CORDUROY_REPORTING_DATABASE='host=localhost user=postgres' cargo run --bin reporting -- up
+//! CORDUROY_REPORTING_DATABASE='host=localhost user=postgres' cargo run --bin test-reporting -- up
 //! ```
 use booking::seats::{Event, Seats};
 use corduroy::prelude::*;

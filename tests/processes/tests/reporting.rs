@@ -1,6 +1,5 @@
 //! Three processes, a card processor, SQLite and a real PostgreSQL server. Nodes are killed with `kill -9` in the middle of
 //! a call and of a transaction.
-#![allow(clippy::unwrap_used, reason = "test code")]
 use corduroy::{
     axum::{self, http::HeaderMap},
     cli::{Failure, HttpRequest},
@@ -58,7 +57,7 @@ async fn each_sale_is_once_in_sqlite_and_postgres_when_nodes_are_killed() -> Res
     tokio::spawn(axum::serve(listener, axum::Router::new().route("/", axum::routing::post(processor))).into_future());
 
     let mut cluster = Cluster::prepare(&DataArgs { data: std::env::temp_dir(), keep: false, secure: true }, 3, &[])?;
-    cluster.use_program(env!("CARGO_BIN_EXE_reporting"));
+    cluster.use_program(env!("CARGO_BIN_EXE_test-reporting"));
     let file = cluster.node(1).config.clone();
     std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + &settings).unwrap();
     cluster.start_all().await?;
