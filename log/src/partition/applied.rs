@@ -240,6 +240,11 @@ impl AppliedState {
         self.lacks_machine.load(Ordering::Acquire)
     }
 
+    /// See [`Machine::is_memory_full`].
+    pub(crate) fn is_memory_full(&self) -> bool {
+        self.state().machine.as_ref().is_some_and(|machine| machine.is_memory_full())
+    }
+
     /// See [`Machine::limit_memory`].
     pub(crate) fn limit_memory(&self) {
         self.state().machine.iter_mut().for_each(|machine| machine.limit_memory());

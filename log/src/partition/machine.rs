@@ -62,6 +62,12 @@ pub trait Machine: Send {
     /// Copies the current state, to be written later on another thread. No entry is applied during this call, so keep it short.
     fn freeze(&mut self) -> MachineImage;
 
+    /// Whether more changed rows are in memory than the machine wants to keep there. Then a checkpoint is due, whose
+    /// [`Machine::freeze`] should write a new table.
+    fn is_memory_full(&self) -> bool {
+        false
+    }
+
     /// Makes the next [`Machine::freeze`] write a new table, if a record below this offset may have replaced or removed a row of the
     /// present one. The log calls it with the offset up to which records are deleted.
     fn erase_replaced_rows(&mut self, _below: Offset) {}

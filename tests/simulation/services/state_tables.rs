@@ -180,6 +180,26 @@ fn corrupt_state_table_halts_node_and_is_replaced_from_log() {
     });
 }
 
+/// With the defaults of the log, no other reason for a checkpoint comes up for ten minutes.
+#[test]
+fn changes_above_the_limit_leave_the_memory_within_seconds() {
+    const LIMIT: u64 = 4 << 10;
+    ServiceSim::seed(4).run(async |sim| {
+        let keep = StateLimits { changed_bytes: LIMIT, ..StateLimits::default() };
+        let config = ServiceConfig { keep, ..ServiceConfig::default() };
+        let notes = sim.cluster_with(3, move |node| node.service(Notes).config(config.clone()), |_| {}).await;
+
+        let mut model = Model::new();
+        for key in 0..40 {
+            set(&notes, &mut model, &key.to_string(), Some("x".repeat(1000))).await;
+        }
+        assert!(notes.bytes_in_memory(1) > 2 * LIMIT, "both partitions together are over their limits");
+
+        sim.sleep(CHECKPOINT).await;
+        assert_eq!([1, 2, 3].map(|node| notes.bytes_in_memory(node)), [0; 3]);
+    });
+}
+
 /// The changes are far too few for a new table, and the service is idle afterwards.
 #[test]
 fn replaced_and_deleted_state_leaves_all_files_with_a_retention_by_time() {

@@ -1,8 +1,9 @@
 //! Decides when to write checkpoints.
 //!
 //! A restart has to apply all entries after the last checkpoint. So a partition gets a new one after a number of bytes, after some time,
-//! when the WAL begins a new segment, and when the node stops, but never without a change. Checkpoints are written one at a time, with pauses
-//! that are much longer than the writing, to leave the disk to the WAL.
+//! when the WAL begins a new segment, and when the node stops, but never without a change. It also gets one when its machine has too
+//! many changed rows in memory. Checkpoints are written one at a time, with pauses that are much longer than the writing, to leave the
+//! disk to the WAL.
 use super::Checkpoints;
 use crate::{
     id::PartitionId,
@@ -48,11 +49,14 @@ struct SinceCheckpoint {
     elapsed: Duration,
     /// The WAL has begun a new segment.
     sealed: bool,
+    /// The machine has too many changed rows in memory.
+    is_memory_full: bool,
 }
 
 impl Policy {
     fn is_due(&self, since: &SinceCheckpoint) -> bool {
-        let enough = since.sealed || since.bytes >= self.bytes || since.elapsed >= self.interval;
+        let enough =
+            since.sealed || since.is_memory_full || since.bytes >= self.bytes || since.elapsed >= self.interval;
         since.changed && since.elapsed >= MIN_INTERVAL && enough
     }
 }
@@ -75,6 +79,7 @@ impl WatchedPartition {
             bytes: position.batch_bytes.saturating_sub(self.bytes),
             elapsed: self.at.elapsed(),
             sealed: segment > self.segment,
+            is_memory_full: self.applied.is_memory_full(),
         }
     }
 }

@@ -1,7 +1,8 @@
 use super::*;
 
 const POLICY: Policy = Policy { bytes: 1000, interval: Duration::from_secs(60) };
-const SINCE: SinceCheckpoint = SinceCheckpoint { changed: true, bytes: 0, elapsed: MIN_INTERVAL, sealed: false };
+const SINCE: SinceCheckpoint =
+    SinceCheckpoint { changed: true, bytes: 0, elapsed: MIN_INTERVAL, sealed: false, is_memory_full: false };
 
 #[test]
 fn checkpoint_is_due_after_bytes_time_or_new_segment() {
@@ -13,7 +14,13 @@ fn checkpoint_is_due_after_bytes_time_or_new_segment() {
 
 #[test]
 fn checkpoint_is_never_due_without_changes() {
-    let since = SinceCheckpoint { changed: false, bytes: 1 << 40, elapsed: Duration::from_secs(1 << 30), sealed: true };
+    let since = SinceCheckpoint {
+        changed: false,
+        bytes: 1 << 40,
+        elapsed: Duration::from_secs(1 << 30),
+        sealed: true,
+        is_memory_full: true,
+    };
     assert!(!POLICY.is_due(&since));
 }
 

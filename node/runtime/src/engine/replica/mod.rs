@@ -444,15 +444,18 @@ impl<M: Send + 'static> Machine for ReplicaMachine<M> {
         self.scratch = Some(tables.clone());
     }
 
+    fn is_memory_full(&self) -> bool {
+        let Inner { state, commands, .. } = &*self.replica.lock();
+        state.is_over(self.replica.memory_limit, commands.table_needs(state.table()))
+    }
+
     fn limit_memory(&mut self) {
-        let memory = self.memory_limit();
-        let mut inner = self.replica.lock();
-        if !inner.state.is_over(memory.bytes, inner.commands.table_needs(inner.state.table())) {
+        if !self.is_memory_full() {
             return;
         }
 
-        let written = memory.write(inner.freeze_rows(memory.bytes));
-        drop(inner);
+        let memory = self.memory_limit();
+        let written = memory.write(self.replica.lock().freeze_rows(memory.bytes));
         if let Some(ScratchTable { freeze, table }) = written {
             drop(self.table_written(freeze, table));
         }

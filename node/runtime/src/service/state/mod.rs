@@ -548,15 +548,14 @@ impl State {
     pub(crate) fn encode(&self) -> pb::ServiceState {
         let aggregates = self.aggregates.recent().map(|(key, state)| pb::StoredAggregate {
             key: key.to_string(),
-            state: state.map(|state| Bytes::copy_from_slice(state)).unwrap_or_default(),
+            state: state.cloned().map(Bytes::from_owner).unwrap_or_default(),
             removed: state.is_none(),
         });
         let parked = self.parked().map(|(key, inputs)| pb::ParkedInputs {
             key: key.to_owned(),
             inputs: inputs.iter().map(|input| (**input).clone()).collect(),
         });
-        let mut timers = Vec::from_iter(self.timers().chain(self.effects().cloned()));
-        timers.sort_unstable_by_key(|timer| timer.id);
+        let effects = self.effects.values().map(|timer| timer.encode_to_vec().into());
 
         pb::ServiceState {
             end: self.end,
@@ -565,7 +564,7 @@ impl State {
             sum: self.aggregates.sum(),
             bytes: self.bytes(),
             partition: self.encoded_partition().into(),
-            timers,
+            timers: self.timers.encoded().chain(effects).collect(),
             next_timer: self.next_timer,
             letters: self.letters().cloned().collect(),
             next_letter: self.next_letter,
@@ -615,7 +614,11 @@ impl State {
             state.aggregates.recompute_sum();
         }
 
-        encoded.timers.iter().for_each(|timer| state.insert_timer(timer.clone()));
+        for timer in &encoded.timers {
+            let timer =
+                corduroy_log::decode_exact(&timer[..]).map_err(|why| CodecError::new(why).context("a timer"))?;
+            state.insert_timer(timer);
+        }
         encoded.letters.iter().for_each(|letter| state.add_letter(letter.clone()));
         for parked in &encoded.parked {
             parked.inputs.iter().for_each(|input| state.park(input.clone()));

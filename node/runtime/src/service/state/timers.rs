@@ -1,6 +1,7 @@
 //! The timers of a partition that are no effects. There can be millions of them, and most wait for days. So they stay encoded, which
 //! takes a fraction of the memory. A decoded timer would also keep the buffer of the batch that has set it.
 use super::Due;
+use bytes::Bytes;
 use corduroy_proto::runtime as pb;
 use imbl::{OrdMap, OrdSet};
 use prost::Message as _;
@@ -77,6 +78,11 @@ impl Timers {
     /// All timers, the earliest first.
     pub(super) fn by_time(&self) -> impl Iterator<Item = pb::Timer> {
         self.due.iter().map(|due| self.indexed(due.id))
+    }
+
+    /// The encodings of all timers, by id. They are not copied.
+    pub(super) fn encoded(&self) -> impl Iterator<Item = Bytes> {
+        self.encoded.values().cloned().map(Bytes::from_owner)
     }
 
     pub(super) fn reserved(&self) -> impl Iterator<Item = pb::Timer> {
