@@ -70,7 +70,7 @@ impl Test {
         command.args(line.split(' ')).args(["--http", &self.cluster.http().join(",")]);
         let output = tokio::process::Command::from(command).output().await.unwrap();
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     }
 
     async fn until_waiting_for(&self, key: &str, step: &str) {
@@ -144,6 +144,7 @@ async fn payout_has_one_transfer_although_all_nodes_die_in_each_step() -> Result
 
     outside.open.send_replace("risk");
     operator_cancels_a_waiting_run(&test).await;
+    operator_finds_a_refused_run(&test).await;
     test.cluster.stop().await;
     Ok(())
 }
@@ -166,4 +167,19 @@ async fn operator_cancels_a_waiting_run(test: &Test) {
 
     let story = test.command("why payouts/p2").await;
     assert!(["Reserved", "ReplySent", "Released", "Cancelled"].iter().all(|event| story.contains(event)), "{story}");
+}
+
+async fn operator_finds_a_refused_run(test: &Test) {
+    test.ask("/payouts/p3", Some(json!({ "account": "ada", "amount": 9000 }))).await;
+    test.until_status("p3", "failed").await;
+
+    let first = test.command("workflows runs payouts --limit 2").await;
+    assert!(first.ends_with("the list is incomplete: its next page begins after \"p2\"\n"), "{first}");
+    let last = test.command("workflows runs payouts --after p2 --workflow-version 1").await;
+    assert!(last.contains("p3") && !last.contains("incomplete"), "{last}");
+    assert_eq!(test.command("workflows runs payouts --workflow-version 2").await, "none\n");
+
+    let story = test.command("why payouts/p3").await;
+    let refused = story.lines().find(|line| line.ends_with("accounts/ada: ReplySent; refuses: insufficient-funds"));
+    assert!(refused.is_some_and(|line| line.starts_with('!')), "{story}");
 }

@@ -262,8 +262,17 @@ pub(super) fn run(
         }
         out.flush()?;
 
+        if let Some(key) = next_page(&response) {
+            eprintln!("the list is incomplete: its next page begins after {key:?}");
+        }
         (request.check)(&response.body)
     }))
+}
+
+/// The key after which the next page of a list begins. `None`: the response has the end of the list.
+fn next_page(response: &HttpResponse) -> Option<String> {
+    let (_, query) = response.header("link")?.strip_suffix(">; rel=\"next\"")?.split_once('?')?;
+    form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "after").map(|(_, key)| key.into_owned())
 }
 
 /// Returns the final response to a request, if it is a success.

@@ -24,6 +24,9 @@ pub(crate) enum Subcommand {
         /// Only runs with this status.
         #[arg(long, value_parser = PossibleValuesParser::new(Status::ALL.map(Status::name)))]
         status: Option<String>,
+        /// Only runs that were started with this version of the workflow.
+        #[arg(long, value_name = "N")]
+        workflow_version: Option<u32>,
         /// Only runs with later keys than this one.
         #[arg(long, value_name = "KEY")]
         after: Option<String>,
@@ -33,7 +36,8 @@ pub(crate) enum Subcommand {
     },
     /// Show a run with its steps.
     ///
-    /// A run that has ended keeps only its input and its result. `inspect WORKFLOW/KEY --events` shows its events.
+    /// A run that has ended keeps only its input and its result, unless it was terminated. `inspect WORKFLOW/KEY --events --format json`
+    /// shows its events.
     Show {
         #[command(flatten)]
         run: RunArgs,
@@ -73,6 +77,8 @@ pub(crate) enum Subcommand {
         yes: bool,
     },
     /// End a run at once, without undoing its steps.
+    ///
+    /// This prints the steps, so that you can undo them by hand. Those that were under way are shown as skipped, but may still take effect.
     Terminate {
         #[command(flatten)]
         run: RunArgs,
@@ -106,10 +112,11 @@ impl From<Subcommand> for Request {
     fn from(command: Subcommand) -> Self {
         match command {
             Subcommand::List => Request::get(WORKFLOWS),
-            Subcommand::Runs { workflow, status, after, limit } => Request::get(WORKFLOWS)
+            Subcommand::Runs { workflow, status, workflow_version, after, limit } => Request::get(WORKFLOWS)
                 .at(workflow)
                 .at("runs")
                 .query("status", status)
+                .query("version", workflow_version.map(|version| version.to_string()))
                 .query("after", after)
                 .query("limit", Some(limit.to_string()))
                 .hint("unknown-workflow", NAMES)

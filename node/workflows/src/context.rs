@@ -27,7 +27,8 @@ pub(crate) type Begin<W> = Box<dyn Fn(&mut Decide<'_, Runs<W>>, &Run, usize)>;
 
 /// What the function of a workflow can do. Its methods return steps, which begin when they are awaited.
 ///
-/// A run has at most 200 steps, and 256 KiB of input, commands, effects, results and signals. Compensations do not count.
+/// A run has at most 200 steps. It has 256 KiB for its input and signals, the same for its commands and effects, and the same for their
+/// results. Compensations do not count.
 pub struct Context<W> {
     key: String,
     version: u32,

@@ -161,7 +161,8 @@ async fn list_workflows(State(catalog): State<Arc<Catalog>>) -> Json<Vec<Workflo
 }
 
 async fn list_runs(workflow: Selected, Query(filter): Query<Filter>, paging: Paging) -> Result<Response, Problem> {
-    let page = paging.fill(|after, limit| workflow.caller.list(filter.status, after, limit), |_| true).await?;
+    let has_version = |run: &Run| filter.version.is_none_or(|version| version == run.version);
+    let page = paging.fill(|after, limit| workflow.caller.list(filter.status, after, limit), has_version).await?;
     let rows = Vec::from_iter(page.rows.into_iter().map(|row| SummaryJson::of(row.key, &row.state)));
     Ok(paging.respond(rows, page.next))
 }
@@ -170,6 +171,8 @@ async fn list_runs(workflow: Selected, Query(filter): Query<Filter>, paging: Pag
 struct Filter {
     /// Only runs with this status.
     status: Option<Status>,
+    /// Only runs that were started with this version of the workflow.
+    version: Option<u32>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -227,7 +230,7 @@ pub(crate) struct RunJson {
     pub output: Value,
     /// The signals that no step has taken yet.
     pub signals: Vec<Value>,
-    /// Empty once the run has ended. Its events still have them.
+    /// Empty once the run has ended, unless it was terminated. Its events still have them.
     pub steps: Vec<StepJson>,
 }
 

@@ -1,7 +1,7 @@
 //! The console page "Workflows" with the runs of one of them, and the page of a run with its steps.
 use crate::{
     http::{RunJson, StepJson, SummaryJson, WORKFLOWS, WorkflowJson},
-    run::Status,
+    run::{Status, shorten},
 };
 use corduroy::{
     Right,
@@ -11,11 +11,15 @@ use corduroy::{
 };
 use serde_json::json;
 
-pub(crate) fn pages() -> [ConsolePage; 3] {
+/// Characters of a key in the list, at most.
+const MAX_KEY: usize = 40;
+
+pub(crate) fn pages() -> [ConsolePage; 4] {
     [
         ConsolePage::new("workflows", get(list)).link(OPERATIONS, "Workflows", Right::Operate),
         ConsolePage::new("workflows/{workflow}/{key}", get(one)),
         ConsolePage::new("workflows/{workflow}/{key}/cancel", post(cancel)),
+        ConsolePage::new("workflows/{workflow}/{key}/resume", post(resume)),
     ]
 }
 
@@ -45,12 +49,16 @@ async fn load_list(request: &PageRequest) -> Result<String, PageError> {
 
 async fn one(request: PageRequest, Path((workflow, key)): Path<(String, String)>) -> Response {
     let route = route_of(&workflow, &key);
-    let may_cancel = request.may(Method::POST, &format!("{route}/cancel")).await;
+    let may_change = request.may(Method::POST, &format!("{route}/cancel")).await;
 
     let page = request.get::<RunJson>(&route).await.map(|run| {
-        let is_open = matches!(run.summary.status, Status::Running | Status::Stopped);
-        let form = (may_cancel && is_open).then(|| cancel_form(&workflow, &key, request.form_token()));
-        live(&details_html(&workflow, &run)) + &form.unwrap_or_default()
+        let cancel = cancel_form(&workflow, &key, request.form_token());
+        let forms = match run.summary.status {
+            Status::Running if may_change => cancel,
+            Status::Stopped if may_change => resume_form(&workflow, &key, request.form_token()) + &cancel,
+            _ => String::new(),
+        };
+        live(&details_html(&workflow, &run)) + &forms
     });
     show(&request, "Run", page)
 }
@@ -59,6 +67,11 @@ async fn cancel(request: PageRequest, Path((workflow, key)): Path<(String, Strin
     let reason = json!({ "reason": field(&form, "reason") });
     let cancelled = request.post(&format!("{}/cancel", route_of(&workflow, &key)), None, &reason).await;
     request.finish(cancelled, &page_of(&workflow, &key))
+}
+
+async fn resume(request: PageRequest, Path((workflow, key)): Path<(String, String)>) -> Response {
+    let resumed = request.post(&format!("{}/resume", route_of(&workflow, &key)), None, &json!({})).await;
+    request.finish(resumed, &page_of(&workflow, &key))
 }
 
 fn route_of(workflow: &str, key: &str) -> String {
@@ -100,7 +113,7 @@ fn run_row(workflow: &str, run: &SummaryJson) -> String {
     format!(
         r#"<tr><th scope="row"><a class="id" href="{}">{}</a></th><td>{}</td><td class="name">{}</td><td class="wide">{}</td></tr>"#,
         page_of(workflow, &run.key),
-        html(&run.key),
+        html(&shorten(&run.key, MAX_KEY).replace(char::is_control, "\u{fffd}")),
         status_html(run.status),
         details.join("<br>"),
         time_html(&run.updated_at),
@@ -157,6 +170,13 @@ fn step_row(StepJson { number, action, result, ended_at }: &StepJson) -> String 
         html(action),
         result.as_deref().map_or_else(|| "<strong>pending</strong>".into(), html),
         ended_at.as_deref().map(time_html).unwrap_or_default(),
+    )
+}
+
+fn resume_form(workflow: &str, key: &str, token: FormToken) -> String {
+    format!(
+        r#"<form class="bar" method="post" action="{}/resume">{token}<button>Resume the run</button></form>"#,
+        page_of(workflow, key),
     )
 }
 

@@ -65,7 +65,7 @@ pub(crate) enum ReplayError {
     #[error("step {} exceeds the limit of {MAX_STEPS} steps. Split the work into several runs", MAX_STEPS + 1)]
     TooManySteps,
     #[error(
-        "step {step} exceeds the limit of {MAX_BYTES} bytes for the values of a run. Pass ids instead of large values"
+        "step {step} exceeds the limit of {MAX_BYTES} bytes for the calls of a run, or for their results. Pass ids instead of large values"
     )]
     TooLarge { step: usize },
     #[error("step {step} is invalid: {why}")]
@@ -255,7 +255,7 @@ impl Replay {
             }
             None if request.role == Role::Compensation && request.action.bytes() <= MAX_BYTES => {}
             None if step > MAX_STEPS => return Err(ReplayError::TooManySteps),
-            None if self.run.bytes() + request.action.bytes() > MAX_BYTES => {
+            None if self.run.size().calls + request.action.bytes() > MAX_BYTES => {
                 return Err(ReplayError::TooLarge { step });
             }
             None => {}

@@ -6,14 +6,15 @@ use std::fmt;
 
 /// Maximum number of steps of a run, without its compensations. Each input replays all of them.
 pub(crate) const MAX_STEPS: usize = 200;
-/// Maximum bytes of the input, the steps, their results and the waiting signals of a run. Each event stores all of them again.
+/// Maximum bytes of each part of the [`Size`] of a run. Each event encodes all of them again.
 pub(crate) const MAX_BYTES: usize = 256 << 10;
 /// Characters of a value in a description, at most.
 const MAX_SHOWN: usize = 200;
 
 /// The state of one run of a workflow.
 ///
-/// **Invariant**: compensations follow all other steps. A run that has ended has no steps and no signals.
+/// **Invariant**: compensations follow all other steps. A run that has ended has no signals, and has steps only if it was terminated.
+/// None of these is pending.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 // Without the trait `Deserialize`, so that it can have its own `Storable`.
 #[serde(remote = "Self")]
@@ -42,6 +43,18 @@ pub struct Run {
     pub(crate) error: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) end: Option<End>,
+}
+
+/// The bytes of the values of a run, without its compensations. Each part has a limit of its own, so that a client cannot use up the
+/// room for a result that a compensation needs.
+#[derive(Default)]
+pub(crate) struct Size {
+    /// The input and all signals.
+    pub received: usize,
+    /// The commands and effects.
+    pub calls: usize,
+    /// Their results.
+    pub results: usize,
 }
 
 /// A step that has begun.
@@ -278,12 +291,16 @@ impl Run {
         id.run == self.started && self.step(id.step).is_some_and(|record| record.result.is_none())
     }
 
-    /// The bytes that count towards [`MAX_BYTES`].
-    pub(crate) fn bytes(&self) -> usize {
-        let steps = self.steps.iter().filter(|record| record.role != Role::Compensation).map(StepRecord::bytes);
-        let values =
-            self.signals.iter().map(|signal| &signal.value).chain([&self.input]).map(|value| value.as_json().len());
-        steps.chain(values).sum()
+    pub(crate) fn size(&self) -> Size {
+        let values = self.signals.iter().map(|signal| &signal.value).chain([&self.input]);
+        let mut size = Size { received: values.map(|value| value.as_json().len()).sum(), ..Size::default() };
+
+        for record in self.steps.iter().filter(|record| record.role != Role::Compensation) {
+            size.calls += record.action.bytes();
+            let part = if record.action == Action::Signal { &mut size.received } else { &mut size.results };
+            *part += record.outcome().map_or(0, Outcome::bytes);
+        }
+        size
     }
 
     fn next_order(&mut self) -> usize {
@@ -313,12 +330,7 @@ impl Run {
             Event::Completed { output } => self.finish(End::Completed(output)),
             Event::Failed { error } => self.finish(End::Failed(error)),
             Event::Cancelled { reason } => self.finish(End::Cancelled(reason)),
-            Event::Terminated { reason } => {
-                let under_way =
-                    Vec::from_iter(self.pending().filter(|(_, record)| !record.action.is_wait()).map(|(step, _)| step));
-                self.given_up.extend(under_way);
-                self.finish(End::Terminated(reason));
-            }
+            Event::Terminated { reason } => self.terminate(reason, time),
             Event::Deleted => {}
         }
     }
@@ -333,6 +345,17 @@ impl Run {
         let takes_signal = record.action == Action::Signal && matches!(outcome, Outcome::Done(_));
         let order = if takes_signal { self.signals.remove(0).order } else { self.next_order() };
         self.steps[step - 1].result = Some(StepResult { order, time, outcome });
+    }
+
+    /// Keeps the steps, because an operator must undo them by hand.
+    fn terminate(&mut self, reason: String, time: Timestamp) {
+        for step in Vec::from_iter(self.pending().map(|(step, _)| step)) {
+            self.end_step(step, Outcome::Skipped(reason.clone()), time);
+        }
+
+        let steps = std::mem::take(&mut self.steps);
+        self.finish(End::Terminated(reason));
+        self.steps = steps;
     }
 
     /// Drops all that only an open run needs. The events still have it.
@@ -370,10 +393,6 @@ impl StepRecord {
     pub(crate) fn may_have_acted(&self) -> bool {
         matches!(self.outcome(), None | Some(Outcome::Done(_) | Outcome::TooLarge(_)))
     }
-
-    fn bytes(&self) -> usize {
-        self.action.bytes() + self.outcome().map_or(0, Outcome::bytes)
-    }
 }
 
 impl Outcome {
@@ -410,8 +429,8 @@ impl Role {
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Action::Command { service, key, command } => write!(f, "command {} to {service}/{key}", shorten(command)),
-            Action::Effect { name, data } => write!(f, "effect {name} {}", shorten(data)),
+            Action::Command { service, key, command } => write!(f, "command {} to {service}/{key}", excerpt(command)),
+            Action::Effect { name, data } => write!(f, "effect {name} {}", excerpt(data)),
             Action::Sleep { until } => write!(f, "sleep until {}", corduroy::http::time::show(until.0)),
             Action::Signal => f.write_str("signal"),
         }
@@ -422,7 +441,7 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Outcome::Done(value) if *value == Payload::default() => f.write_str("done"),
-            Outcome::Done(value) => write!(f, "done: {}", shorten(value)),
+            Outcome::Done(value) => write!(f, "done: {}", excerpt(value)),
             Outcome::Refused(refusal) => write!(f, "refused: {refusal}"),
             Outcome::Skipped(reason) => write!(f, "skipped: {reason}"),
             Outcome::Abandoned => f.write_str("abandoned"),
@@ -431,9 +450,13 @@ impl fmt::Display for Outcome {
     }
 }
 
-fn shorten(value: &Payload) -> String {
-    let json = value.as_json();
-    json.char_indices().nth(MAX_SHOWN).map_or_else(|| json.to_owned(), |(end, _)| format!("{}…", &json[..end]))
+fn excerpt(value: &Payload) -> String {
+    shorten(value.as_json(), MAX_SHOWN)
+}
+
+/// Cuts a text after this many characters.
+pub(crate) fn shorten(text: &str, length: usize) -> String {
+    text.char_indices().nth(length).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
 impl StepId {

@@ -37,7 +37,8 @@ pub enum Command<I, S> {
     StartAndWait(I),
     /// Gives the run a signal. Up to 100 can wait for a step; more are refused as `too-many-signals`.
     Signal(S),
-    /// Ends the run after its compensations, for this reason. Refused as `too-late` once a [pivot](crate::Call::pivot) has begun.
+    /// Ends the run after its compensations, for this reason. Refused as `too-late` once a [pivot](crate::Call::pivot) has begun,
+    /// or the function has returned an output.
     Cancel(String),
     /// Ends the run at once and without compensations, for this reason.
     Terminate(String),
@@ -236,7 +237,7 @@ impl<W: Workflow> Decision<'_, '_, W> {
         let bytes = outcome.bytes();
         let outcome = match outcome {
             Outcome::Done(_) if is_compensation => Outcome::Done(Payload::default()),
-            Outcome::Done(_) if self.run.bytes() + bytes > MAX_BYTES => Outcome::TooLarge(bytes),
+            Outcome::Done(_) if self.run.size().results + bytes > MAX_BYTES => Outcome::TooLarge(bytes),
             outcome => outcome,
         };
         self.emit(Event::StepEnded { step: id.step, outcome });
@@ -340,7 +341,7 @@ impl<W: Workflow> Decision<'_, '_, W> {
     fn payload_of(&self, path: &str, value: &impl Storable) -> Result<Payload, Refusal> {
         let payload = Payload::of(value).map_err(|why| Refusal::rule(path, why.to_string()))?;
         let bytes = payload.as_json().len();
-        let room = MAX_BYTES.saturating_sub(self.run.bytes());
+        let room = MAX_BYTES.saturating_sub(self.run.size().received);
         if bytes > room {
             return Err(Refusal::new(
                 "too-large",

@@ -338,11 +338,11 @@ fn stopped_run_keeps_the_order_of_a_signal_and_its_timeout() {
 
 #[test]
 fn ended_run_leaves_no_timer() {
-    for end in [Command::Cancel("why not".into()), Command::Terminate("why not".into())] {
+    for (end, kept_steps) in [(Command::Cancel("why not".into()), 0), (Command::Terminate("why not".into()), 3)] {
         let mut run = Driver::<TwoSignals>::start();
         assert_eq!(run.rules.timers(), 1);
         run.send(end).unwrap();
-        assert_eq!((run.rules.timers(), run.run().steps.len(), run.sent.len()), (0, 0, 1));
+        assert_eq!((run.rules.timers(), run.run().steps.len(), run.sent.len()), (0, kept_steps, 1));
     }
 }
 
@@ -355,7 +355,52 @@ fn run_refuses_more_signals_or_bytes_than_it_can_keep() {
 
     trip.reply(1, Ok(&"x".repeat(300 << 10)));
     assert!(trip.error().starts_with("step 1 exceeds the limit of 262144 bytes"), "{}", trip.error());
-    assert!(trip.run().bytes() < 1000);
+    assert!(serde_json::to_vec(&trip.run()).unwrap().len() < 10_000, "the result is not stored");
+}
+
+/// Otherwise a client could keep a run from undoing its steps.
+#[test]
+fn large_signal_or_command_leaves_room_for_steps_and_results() {
+    fn large() -> String {
+        "x".repeat((256 << 10) - 100)
+    }
+    fn assert_undoes<W: TextWorkflow>(mut run: Driver<W>, booking: usize) {
+        let number = "7".repeat(200);
+        run.reply(booking, Ok(&number));
+        run.cancel().unwrap();
+        run.reply(booking + 1, Err(no()));
+        assert_eq!((run.error(), run.sent.last()), (String::new(), Some(&format!("undo {number}"))));
+    }
+    workflow!(TakesSignal; |cx| {
+        cx.signal().await;
+        book(cx, &"f".repeat(200)).await?;
+        book(cx, "hotel").await
+    });
+    workflow!(LargeCommand; |cx| {
+        book(cx, &large()).await?;
+        book(cx, "hotel").await
+    });
+
+    let mut unread = Driver::<Trip>::start();
+    unread.send(Command::Signal(large())).unwrap();
+    assert_undoes(unread, 1);
+
+    let mut taken = Driver::<TakesSignal>::start();
+    taken.send(Command::Signal(large())).unwrap();
+    assert_eq!(taken.send(Command::Signal(large())), Err("too-large".into()));
+    assert_undoes(taken, 2);
+
+    assert_undoes(Driver::<LargeCommand>::start(), 1);
+}
+
+#[test]
+fn terminated_run_keeps_the_steps_that_an_operator_must_undo() {
+    let mut trip = Driver::<Trip>::start();
+    trip.reply(1, Ok("F1"));
+    trip.send(Command::Terminate("it hangs".into())).unwrap();
+
+    let outcomes = Vec::from_iter(trip.run().steps.iter().map(|step| step.outcome().unwrap().to_string()));
+    assert_eq!(outcomes, ["done: \"F1\"", "skipped: it hangs"]);
 }
 
 workflow!(Kept, KEEP: Option<Duration> = Some(HOUR); |cx| {

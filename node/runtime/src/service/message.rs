@@ -12,7 +12,7 @@
 //! **Invariant**: only a header makes a record a message, and rules cannot set headers. So no event can pass for one.
 use super::{Payload, Refusal, Storable as _, Unreadable, encoded, hash_parts};
 use bytes::Bytes;
-use corduroy_log::NewRecord;
+use corduroy_log::{NewRecord, Record};
 use corduroy_proto::{Header, runtime as pb};
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +54,14 @@ impl Message {
             return Ok(None);
         }
         Message::from_stored(&record.value).map(Some).map_err(|why| Unreadable(format!("not a message: {why}")))
+    }
+
+    /// The refusal in a record. `None`: it is no reply, or one to a command that has succeeded.
+    pub(crate) fn refusal_in(record: &Record) -> Option<Refusal> {
+        match is_message(&record.headers).then(|| Message::from_stored(&record.value))? {
+            Ok(Message::ReplySent { result, .. }) => result.err(),
+            Ok(Message::CommandSent { .. }) | Err(_) => None,
+        }
     }
 
     /// The service that gets it.

@@ -14,7 +14,10 @@ use crate::{
         story::{self, Outcome, Pending, Question, Request, Step, StoryStep, UnseenCause},
     },
     security::access::Right,
-    service::state::{stable_cause, stable_id},
+    service::{
+        Message,
+        state::{stable_cause, stable_id},
+    },
 };
 use axum::http::StatusCode;
 use corduroy_log::Record;
@@ -296,7 +299,8 @@ fn trouble(step: &Step) -> Option<&'static str> {
     let is_refusal = |answer: &pb::Answer| matches!(answer.outcome, Some(answer::Outcome::Refusal(_)));
     if step.letters().next().is_some() {
         Some("failed")
-    } else if step.content.answers.iter().any(is_refusal) {
+    } else if step.content.answers.iter().any(is_refusal) || step.events.iter().find_map(Message::refusal_in).is_some()
+    {
         Some("refused")
     } else {
         step.content.timers.iter().any(|timer| timer.tries > 0).then_some("retry")
@@ -338,6 +342,8 @@ fn results(step: &Step, is_continued: bool) -> Vec<String> {
         answer::Outcome::Refusal(refusal) => Some(format!("refuses: {}", refusal.name)),
         answer::Outcome::Reply(_) | answer::Outcome::LargeReply(_) => (!is_own(answer)).then(|| "replies".to_owned()),
     }));
+    let refusals = step.events.iter().filter_map(Message::refusal_in).take(MAX_LISTED);
+    results.extend(refusals.map(|refusal| format!("refuses: {}", refusal.name())));
 
     if results.is_empty() && step.events.is_empty() {
         let text = match step.client_command() {
