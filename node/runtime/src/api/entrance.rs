@@ -455,6 +455,8 @@ impl Entrance<'_> {
             CursorChange::Commit { offset, .. } => ("move", format!(" to offset {offset}")),
             CursorChange::Acquire => ("take over", String::new()),
             CursorChange::Delete => {
+                // After a pause the read may fail, and its error would hide the reason.
+                self.check_recent()?;
                 let old = self.shared.log()?.cursor(topic, partition, name, Consistency::Linearizable).await?;
                 ("delete", if old.is_some() { String::new() } else { ", which did not exist".into() })
             }
