@@ -10,6 +10,11 @@ pub(super) fn anonymous(pid: u32) -> Option<u64> {
     parse_status(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "RssAnon:")
 }
 
+/// The highest [`resident`] memory since the process has started.
+pub(super) fn peak(pid: u32) -> Option<u64> {
+    parse_status(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "VmHWM:")
+}
+
 /// Returns the resident memory of all these processes together, in bytes.
 pub(super) fn resident_of_all(pids: &[u32]) -> Option<u64> {
     pids.iter().map(|pid| resident(*pid)).sum()

@@ -24,7 +24,7 @@ const ACCOUNTS: u64 = 1000;
 const DEFAULT_WAITING: u64 = 100_000;
 /// Timeout of a request, including retries.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Time after the load in which a node ends its checkpoints, and returns free memory to the system.
+/// Time after the load in which a node ends its checkpoints.
 const REST: Duration = Duration::from_secs(15);
 /// Effects that run at once. Each caller has at most one.
 const EFFECTS: usize = 1024;
@@ -288,8 +288,8 @@ struct Measurement {
     ledger: Balance,
     /// The resident memory of the largest node afterwards. `None` if the system does not report it.
     resident_mb: Option<f64>,
-    /// The same after [`REST`] without requests. Only for runs that wait.
-    resting_mb: Option<f64>,
+    /// The most that any node had at any time.
+    peak_mb: Option<f64>,
 }
 
 /// When the callers stop.
@@ -348,15 +348,13 @@ async fn run(cluster: &mut Cluster, form: Form, load: Load, callers: u64) -> Res
     let ledger = client.send(0, &HttpRequest::get(form.route), TIMEOUT).await.map_err(Failure::refused)?;
     let ledger = serde_json::from_value(ledger.body).map_err(Failure::refused)?;
 
-    let largest_mb = || memory::megabytes(cluster.pids().into_iter().filter_map(memory::resident).max());
-    let resident_mb = largest_mb();
-    let mut resting_mb = None;
     if let Load::Waiting(count) = load {
         // In proportion, so that a small run ends soon.
         tokio::time::sleep(REST.mul_f64((count as f64 / DEFAULT_WAITING as f64).min(1.0))).await;
-        resting_mb = largest_mb();
     }
-    Ok(Measurement { per_second, latencies, ended, ledger, resident_mb, resting_mb })
+    let [resident_mb, peak_mb] = [memory::resident, memory::peak]
+        .map(|read| memory::megabytes(cluster.pids().into_iter().filter_map(read).max()));
+    Ok(Measurement { per_second, latencies, ended, ledger, resident_mb, peak_mb })
 }
 
 struct Response {
@@ -395,11 +393,11 @@ impl Report for WorkflowsReport {
             lines.push(format!("workflow:  {} sagas/s, {}", workflow.per_second, workflow.latencies.text()));
         }
 
-        let [loaded, resting] = [self.waiting.resident_mb, self.waiting.resting_mb]
+        let [resident, peak] = [self.waiting.resident_mb, self.waiting.peak_mb]
             .map(|mb| mb.map_or("unknown".to_owned(), |mb| format!("{mb} MB")));
         lines.push(format!("the workflow has {:.0} % of the throughput of the aggregate", 100.0 * self.ratio));
         lines.push(format!(
-            "with {} waiting runs, the resident memory of the largest node is {loaded} at the end of the load, and {resting} at rest",
+            "with {} waiting runs, the resident memory of the largest node is {resident}, after a peak of {peak}",
             self.waiting.latencies.count()
         ));
         lines.join("\n")

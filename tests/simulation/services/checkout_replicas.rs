@@ -8,6 +8,7 @@ use corduroy_proto::runtime::query_call;
 use corduroy_runtime::{
     Registry,
     calls::Services,
+    config::ServiceConfig,
     testing::{ServiceSim, SimServices},
 };
 use corduroy_shop::order::rules::Order;
@@ -108,7 +109,12 @@ fn state_from_checkpoint_and_log_tail_equals_full_replay() {
                 let services = ["order", "payment", "stock", "delivery", "activity", "account"];
                 checkout_services(services.iter().fold(node, |node, service| node.max_age(service, 200 * MS)), capacity)
             };
-            let shop = sim.cluster_with(3, aged, checkpoints).await;
+            // The small memory limit of simulations causes checkpoints, too. So only nodes 1 and 2 get it.
+            let shop = sim.cluster_with(3, move |node| aged(node.config(ServiceConfig::default())), checkpoints).await;
+            for node in 1..=2 {
+                shop.deploy(node, aged).await;
+            }
+            shop.ready().await;
             create_accounts_and_items(&shop, 60, 25).await.unwrap();
             let customers = Customers::default();
             let tasks = customers.start(&shop);

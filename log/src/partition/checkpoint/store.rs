@@ -718,6 +718,8 @@ impl Store {
 
         let head = file::encode_header(&self.owner, partition, &body);
         self.write_file(&self.path(partition, index), |file| file.write_all_at(0, &[&head, &body]))?;
+        // Reading it back needs as much memory again.
+        drop(body);
 
         let read_back = match self.read(partition, index) {
             Ok(found) if found == *snapshot => Ok(()),

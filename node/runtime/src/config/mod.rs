@@ -192,7 +192,7 @@ pub struct StateLimits {
     /// Maximum number of client keys of a principal, or of one of its end users, in a partition. New keys beyond it are refused. 0: no limit.
     pub quota: u64,
     /// Bytes of changed aggregates and new keys to keep in memory. If the changes exceed both this and an eighth of the state file
-    /// on disk (the table), the next checkpoint writes a new table.
+    /// on disk (the table), a checkpoint is due, which writes a new table.
     pub changed_bytes: u64,
 }
 
@@ -212,7 +212,7 @@ impl Default for StateLimits {
             client_keys: Duration::from_hours(24),
             gateway_keys: Duration::from_mins(10),
             quota: 100_000_000,
-            changed_bytes: 16 << 20,
+            changed_bytes: 8 << 20,
         }
     }
 }

@@ -84,8 +84,9 @@ const EXPIRY_DELAY: Duration = Duration::from_secs(60);
 /// Pause before each attempt to lead.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// After this many batches the leader state is replaced by a copy of the applied state, so that the two share memory
-/// again. The same happens when a checkpoint has written a new table.
-const REFRESH_EVERY: u64 = 10_000;
+/// again. The same happens when a checkpoint has written a new table. Until then the leader has each change twice. A replacement
+/// waits for the batches in flight.
+const REFRESH_EVERY: u64 = 128;
 
 /// A message to the leader of a partition.
 pub(crate) enum LeaderMessage {
