@@ -55,6 +55,17 @@ async fn orders_placed_while_activity_node_is_down_are_counted_later() {
     let mut cluster = Cluster::of(&[Some(SHOP), Some(SHOP), Some(SHOP), Some(COUNTING)], "");
     cluster.start_all();
     let callers = HttpClient::of(&cluster);
+
+    // The node that counts can be ready before the others have learned of its new topic.
+    for node in 0..3 {
+        let knows_topic = async || {
+            let answer = callers.get(node, "/activities/2020-02-29").await;
+            let detail = answer.body["detail"].as_str().unwrap_or_default();
+            if detail.contains("does not know its topic") { Err(detail.to_owned()) } else { Ok(()) }
+        };
+        cluster.wait_until("a node to learn of the activity topic", knows_topic).await;
+    }
+
     for path in ["/activities/2024-13-01", "/activities/20240701"] {
         let answer = callers.get(0, path).await;
         assert_eq!((answer.status, answer.problem()), (400, "malformed"), "{answer:?}");
