@@ -247,7 +247,9 @@ async fn requests_that_waited_at_a_paused_node_undo_nothing() {
     }
     let mut answers = String::new();
     pipelined.read_to_string(&mut answers).unwrap();
-    assert!(answers.contains("has waited behind others"), "{answers}");
+    // If the node knows no leader yet, the read fails without waiting, and the deletion is handled right after the pause.
+    let is_early = answers.starts_with("HTTP/1.1 503") && answers.contains("node 1 was paused");
+    assert!(is_early || answers.contains("has waited behind others"), "{answers}");
     assert!(succeed(paused, &CURSOR.replace("PUT", "GET"), "").contains(r#""offset":2"#));
     succeed(paused, CURSOR, r#"{"offset":0}"#);
 }
