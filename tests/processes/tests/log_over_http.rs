@@ -223,6 +223,7 @@ async fn requests_that_waited_at_a_paused_node_undo_nothing() {
     };
     succeed(other, "POST /_corduroy/topics", r#"{"name":"t","partitions":1}"#);
     succeed(paused, "POST /_corduroy/topics/t/records", r#"[{"value":"a"},{"value":"b"}]"#);
+    succeed(paused, "GET /_corduroy/topics/t/partitions/0/records?from=2&consistency=stale", "");
 
     assert!(cluster.node(1).pause());
     let late = [
@@ -232,9 +233,10 @@ async fn requests_that_waited_at_a_paused_node_undo_nothing() {
         ("DELETE /_corduroy/topics/t", ""),
     ];
     let waiting = late.map(|(line, body)| std::thread::spawn(move || send(paused, line, body)));
-    // This deletion is handled only when the pause is long over.
+    // This deletion is handled only when the pause is long over. The read before it is stale, so it waits even without a leader.
     let mut pipelined = TcpStream::connect(("127.0.0.1", paused)).unwrap();
-    for line in ["GET /_corduroy/topics/t/partitions/0/records?from=2&wait=3", "DELETE /_corduroy/topics/t"] {
+    let read = "GET /_corduroy/topics/t/partitions/0/records?from=2&wait=3&consistency=stale";
+    for line in [read, "DELETE /_corduroy/topics/t"] {
         write!(pipelined, "{line} HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
     }
     succeed(other, CURSOR, r#"{"offset":2}"#);
@@ -247,9 +249,7 @@ async fn requests_that_waited_at_a_paused_node_undo_nothing() {
     }
     let mut answers = String::new();
     pipelined.read_to_string(&mut answers).unwrap();
-    // If the node knows no leader yet, the read fails without waiting, and the deletion is handled right after the pause.
-    let is_early = answers.starts_with("HTTP/1.1 503") && answers.contains("node 1 was paused");
-    assert!(is_early || answers.contains("has waited behind others"), "{answers}");
+    assert!(answers.contains("has waited behind others"), "{answers}");
     assert!(succeed(paused, &CURSOR.replace("PUT", "GET"), "").contains(r#""offset":2"#));
     succeed(paused, CURSOR, r#"{"offset":0}"#);
 }
