@@ -307,6 +307,8 @@ impl Entrance<'_> {
     /// first reads from other nodes. During a network partition those reads would block, and the outdated change would be made
     /// when the network heals.
     pub(crate) async fn confirm_recent(self) -> Result<(), LogError> {
+        // After a pause the read may fail, and its error would hide the reason.
+        self.check_recent()?;
         self.shared.log()?.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await?;
         self.check_recent()
     }
@@ -450,13 +452,12 @@ impl Entrance<'_> {
             self.require(Right::Operate, object)?;
         }
         self.check_running()?;
+        self.check_recent()?;
 
         let (verb, detail) = match change {
             CursorChange::Commit { offset, .. } => ("move", format!(" to offset {offset}")),
             CursorChange::Acquire => ("take over", String::new()),
             CursorChange::Delete => {
-                // After a pause the read may fail, and its error would hide the reason.
-                self.check_recent()?;
                 let old = self.shared.log()?.cursor(topic, partition, name, Consistency::Linearizable).await?;
                 ("delete", if old.is_some() { String::new() } else { ", which did not exist".into() })
             }
