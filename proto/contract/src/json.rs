@@ -1,5 +1,6 @@
-//! A JSON serializer for stored values. It writes what `serde_json` writes, with two differences. Maps and hash sets are sorted, so
-//! equal values have equal bytes on all nodes. Values that JSON would change, such as NaN or `Some(None)`, are errors.
+//! A JSON serializer for stored values. State hashes are computed from its output, so equal values must have equal bytes on all nodes
+//! and in all releases. It writes what `serde_json` writes, with three differences. Maps and hash sets are sorted. Floats have a fixed
+//! text. Values that JSON would change, such as NaN or `Some(None)`, are errors.
 //!
 //! Libraries for canonical JSON are not enough: they sort objects, but see a `HashSet` only as an array, whose order they must keep.
 use crate::payload;
@@ -36,6 +37,23 @@ struct List<'a> {
 impl<'a> Writer<'a> {
     fn plain(self, value: impl Serialize) -> Result<()> {
         serde_json::to_writer(self.0, &value)
+    }
+
+    /// Writes a float as RFC 8785 specifies, with `.0` after a whole number, and with the sign of zero. So it is read back as the same
+    /// float. `serde_json` has no fixed text for floats: a patch release has changed `1e16` to `1e+16`.
+    fn float(self, number: impl ryu_js::Float + Into<f64>) -> Result<()> {
+        let wide: f64 = number.into();
+        if !wide.is_finite() {
+            return Err(Error::custom(format_args!("JSON has no number {wide}")));
+        }
+
+        let mut buffer = ryu_js::Buffer::new();
+        let text = if wide == 0.0 && wide.is_sign_negative() { "-0" } else { buffer.format_finite(number) };
+        self.0.extend(text.bytes());
+        if !text.contains(['.', 'e']) {
+            self.0.extend(b".0");
+        }
+        Ok(())
     }
 
     fn list(self, open: u8, close: &'static str) -> List<'a> {
@@ -107,10 +125,6 @@ macro_rules! plain {
     )*};
 }
 
-fn finite(number: f64) -> Result<()> {
-    if number.is_finite() { Ok(()) } else { Err(Error::custom(format_args!("JSON has no number {number}"))) }
-}
-
 impl<'a> Serializer for Writer<'a> {
     type Ok = ();
     type Error = Error;
@@ -127,11 +141,11 @@ impl<'a> Serializer for Writer<'a> {
     plain!(serialize_u8(u8), serialize_u16(u16), serialize_u32(u32), serialize_u64(u64), serialize_u128(u128));
 
     fn serialize_f32(self, number: f32) -> Result<()> {
-        finite(number.into()).and_then(|()| self.plain(number))
+        self.float(number)
     }
 
     fn serialize_f64(self, number: f64) -> Result<()> {
-        finite(number).and_then(|()| self.plain(number))
+        self.float(number)
     }
 
     fn serialize_none(self) -> Result<()> {

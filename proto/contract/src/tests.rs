@@ -75,3 +75,34 @@ fn error_of_decoding_names_the_field() {
     assert!(error.to_string().starts_with("Price.amount: invalid type"), "{error}");
     assert!(u8::from_stored(b"1 2").is_err());
 }
+
+/// State hashes depend on these bytes, so they never change. The texts of the floats are those of RFC 8785, appendix B.
+#[test]
+fn stored_json_matches_its_test_vectors() {
+    #[track_caller]
+    fn check(value: impl Storable, expected: &str) {
+        assert_eq!(String::from_utf8_lossy(&value.to_stored_checked().expect("it can be stored")), expected);
+    }
+
+    for (bits, expected) in [
+        (0x0000_0000_0000_0001, "5e-324"),
+        (0xffef_ffff_ffff_ffff, "-1.7976931348623157e+308"),
+        (0x44b5_2d02_c7e1_4af6, "1e+23"),
+        (0x444b_1ae4_d6e2_ef50, "1e+21"),
+        (0x3eb0_c6f7_a0b5_ed8c, "9.999999999999997e-7"),
+        (0x3eb0_c6f7_a0b5_ed8d, "0.000001"),
+        (0x4314_3ff3_c1cb_0959, "1424953923781206.2"),
+    ] {
+        check(f64::from_bits(bits), expected);
+    }
+
+    // Unlike in the RFC, a whole number stays a float, and zero keeps its sign.
+    check([0.0, -0.0, 3.0, 1e16, 1e20], "[0.0,-0.0,3.0,10000000000000000.0,100000000000000000000.0]");
+    check([0.1_f32, 1e16, f32::MAX, 1e-45], "[0.1,10000000000000000.0,3.4028235e+38,1e-45]");
+    check(String::from("\0\x08\t\n\x0c\r\x1f\"\\/ä😀"), r#""\u0000\b\t\n\f\r\u001f\"\\/ä😀""#);
+    check(HashMap::from([(9, HashSet::from([2, 10])), (10, HashSet::new())]), r#"{"10":[],"9":[10,2]}"#);
+    check(
+        (i128::MIN, Shape::Unit, Shape::Empty {}),
+        r#"[-170141183460469231731687303715884105728,"Unit",{"Empty":{}}]"#,
+    );
+}

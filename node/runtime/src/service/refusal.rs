@@ -2,7 +2,7 @@
 use corduroy_proto::runtime as pb;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 /// The service refuses a command for a business reason. Clients recognize it by its name, and get details as named
 /// values.
@@ -16,13 +16,14 @@ pub struct Refusal(pub(crate) pb::Refusal);
 struct RefusalJson {
     name: String,
     detail: String,
-    #[serde(default, skip_serializing_if = "Map::is_empty")]
-    fields: Map<String, Value>,
+    /// Not a [`Map`]: workflows store this, and the order of a `Map` depends on a feature of `serde_json`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    fields: BTreeMap<String, Value>,
 }
 
 impl From<Refusal> for RefusalJson {
     fn from(refusal: Refusal) -> Self {
-        RefusalJson { fields: refusal.fields(), name: refusal.0.name, detail: refusal.0.detail }
+        RefusalJson { fields: refusal.fields().into_iter().collect(), name: refusal.0.name, detail: refusal.0.detail }
     }
 }
 
