@@ -147,6 +147,11 @@ impl Request {
         Request::new("POST", path)
     }
 
+    /// A `PUT` of this path.
+    pub fn put(path: &str) -> Self {
+        Request::new("PUT", path)
+    }
+
     /// A `PATCH` of this path.
     pub fn patch(path: &str) -> Self {
         Request::new("PATCH", path)

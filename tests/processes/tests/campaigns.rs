@@ -3,9 +3,11 @@
 //! - `lists`: creating campaigns and events, lists and filters.
 //! - `changes`: PUT, PATCH, DELETE and their conditions.
 //! - `caching`: how long responses may be cached, and reads while nodes are down.
+//! - `tenants`: offers, and credentials that reach one tenant.
 mod caching;
 mod changes;
 mod lists;
+mod tenants;
 
 use crate::harness::{Cluster, HttpClient, HttpResponse};
 use serde_json::{Value, json};

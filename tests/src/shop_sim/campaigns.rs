@@ -56,7 +56,7 @@ impl Campaigns {
 
     async fn ask(&self, run: &Run, key: String, command: Command, node: u64) {
         let id = run.shop.id();
-        let command = pb::Command { command: Some(command) };
+        let command = pb::Command { command: Some(command), tenant: None };
         let answer = match run.track(run.shop.command_as::<Campaign>(id, &key, &command)).await {
             Ok(answered) => Ok(answered.value),
             Err(CommandError::Refused(refusal)) => Err(refusal.value.name().to_owned()),
@@ -89,7 +89,7 @@ impl Campaigns {
     pub(super) async fn repeat(&self, run: &Run) {
         let asked = self.known().asked.clone();
         let step = (asked.len() / REPEATED).max(1);
-        let other = pb::Command { command: Some(Command::Delete(pb::Delete::default())) };
+        let other = pb::Command { command: Some(Command::Delete(pb::Delete::default())), tenant: None };
         for (turn, asked) in (0..).zip(asked.iter().step_by(step)) {
             run.repeat(run.node(turn), asked, &other).await;
         }

@@ -35,6 +35,9 @@ impl History {
                 *made += 1;
                 self.change(entry)
             }
+            Event::OfferMade(offer) | Event::OfferRedeemed(offer) | Event::OfferDeleted(offer) => {
+                Err(format!("no client has asked for {offer:?}"))
+            }
             Event::CampaignReplaced(entry)
             | Event::CampaignPatched(entry)
             | Event::EventReplaced(entry)

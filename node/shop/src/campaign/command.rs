@@ -10,6 +10,8 @@ Examples:
   shop campaign create-event 0 'Night sale' 2026-11-27T20:00:00Z 2026-11-28T02:00:00Z
   shop campaign list --live
   shop campaign events 0
+  shop campaign offer 0 ada 'Welcome back' --percent 15
+  shop campaign offers ada
   shop campaign delete 0")]
 pub(crate) enum Command {
     /// Create a campaign.
@@ -54,7 +56,31 @@ pub(crate) enum Command {
         /// Campaign id, as printed by `list`.
         campaign: u64,
     },
-    /// Delete a campaign and its events.
+    /// Make a personal offer to a customer, or replace it.
+    Offer {
+        /// Campaign id, as printed by `list`.
+        campaign: u64,
+        /// Id of the customer.
+        customer: String,
+        /// Name of the offer.
+        name: String,
+        /// Discount, from 1 to 100.
+        #[arg(long, value_name = "N")]
+        percent: u32,
+    },
+    /// List the offers that a customer can redeem now.
+    Offers {
+        /// Id of the customer.
+        customer: String,
+    },
+    /// Redeem the offer of a customer.
+    Redeem {
+        /// Campaign id, as printed by `offers`.
+        campaign: u64,
+        /// Id of the customer.
+        customer: String,
+    },
+    /// Delete a campaign, with its events and offers.
     Delete {
         /// Campaign id, as printed by `list`.
         campaign: u64,
@@ -81,6 +107,14 @@ impl From<Command> for Request {
             }
             Command::Show { campaign } => Request::get("/campaign-events").at(campaign),
             Command::Events { campaign } => Request::get("/campaign-events").at(campaign).at("events"),
+            Command::Offer { campaign, customer, name, percent } => {
+                let body = json!({ "name": name, "discountPercent": percent });
+                Request::put("/campaign-events").at(campaign).at("offers").at(customer).body(body)
+            }
+            Command::Offers { customer } => Request::get("/offers").at(customer),
+            Command::Redeem { campaign, customer } => {
+                Request::post("/campaign-events").at(campaign).at("offers").at(customer).at("redeem")
+            }
             Command::Delete { campaign, yes } => Request::delete("/campaign-events")
                 .at(campaign)
                 .confirm(|found| format!("this deletes the campaign {} and all of its events", found["name"]), yes),

@@ -31,13 +31,19 @@ fn header_map(headers: &[(&str, &str)]) -> Result<http::HeaderMap, String> {
 pub struct HttpClient {
     client: client::HttpClient,
     ports: Vec<u16>,
+    authorization: Option<http::HeaderValue>,
 }
 
 impl HttpClient {
     /// Creates a client for these ports of this machine.
     fn new(ports: Vec<u16>) -> Self {
         let nodes = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        HttpClient { client: client::HttpClient::new(nodes), ports }
+        HttpClient { client: client::HttpClient::new(nodes), ports, authorization: None }
+    }
+
+    /// Sends this token with each request of [`HttpClient::ask`], and of the methods that use it.
+    pub fn with_token(self, token: &str) -> Self {
+        HttpClient { authorization: Some(format!("Bearer {token}").parse().unwrap()), ..self }
     }
 
     /// Creates a client for all nodes of a cluster.
@@ -90,7 +96,8 @@ impl HttpClient {
         headers: &[(&str, &str)],
         body: Option<String>,
     ) -> Result<HttpResponse, String> {
-        let headers = header_map(headers)?;
+        let mut headers = header_map(headers)?;
+        headers.extend(self.authorization.clone().map(|value| (http::header::AUTHORIZATION, value)));
         let request = HttpRequest { method, path, headers, body: body.map(Bytes::from), ..HttpRequest::default() };
         self.client.send_once(node, &request, REQUEST_TIMEOUT).await.map_err(|error| error.to_string())
     }
@@ -130,10 +137,23 @@ impl HttpClient {
     /// Like [`HttpClient::get`], but repeats the request while the status is 503: on a busy machine leadership may
     /// change without a fault.
     pub async fn get_when_available(&self, node: usize, path: &str, headers: &[(&str, &str)]) -> HttpResponse {
+        self.ask_when_available(node, "GET", path, headers, None).await
+    }
+
+    /// Like [`HttpClient::get_when_available`], for any request that is safe to repeat. A change is also repeated after 504.
+    pub async fn ask_when_available(
+        &self,
+        node: usize,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Option<&Value>,
+    ) -> HttpResponse {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            let answer = self.ask(node, "GET", path, headers, None).await.expect("the node runs");
-            if answer.status != 503 || Instant::now() > deadline {
+            let answer = self.ask(node, method, path, headers, body).await.expect("the node runs");
+            let is_open = answer.status == 503 || answer.status == 504 && method != "GET";
+            if !is_open || Instant::now() > deadline {
                 return answer;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;

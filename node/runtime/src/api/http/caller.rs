@@ -59,13 +59,14 @@ pub struct Caller<S> {
     service: PhantomData<fn(S)>,
 }
 
-/// The options that `for_user`, `for_step`, `in_partition` and `unrestricted` set.
+/// The options that `for_user`, `for_step`, `for_tenant`, `in_partition` and `unrestricted` set.
 #[derive(Clone, Debug, Default)]
 struct Scope {
     user: Option<String>,
     step: Option<String>,
     partition: Option<u32>,
     is_unrestricted: bool,
+    accepts_tenant: bool,
 }
 
 impl<S> Clone for Caller<S> {
@@ -114,7 +115,7 @@ impl<S: Contract> Caller<S> {
     /// The refusal of the service, with its name. `not-allowed`. `no-quorum`, `overloaded`, `rate-limited` or `disk-full`:
     /// it had no effect. `outcome-unknown`: it may have had one, so the client must repeat the request with the same key.
     pub async fn send(&self, key: &str, command: &S::Command) -> Result<S::Reply, Problem> {
-        self.call.principal().require(Right::Write(S::NAME))?;
+        self.require(if self.scope.accepts_tenant { Right::TenantWrite(S::NAME) } else { Right::Write(S::NAME) })?;
         let id = self.scope.command_id(&self.call, S::NAME);
         let at = self.locate(key)?;
         let what = command_call::What::Command(command.to_stored_checked().map_err(Refusal::malformed)?.into());
@@ -310,7 +311,7 @@ impl<S: Contract> Caller<S> {
 
     fn for_reading(&self) -> Result<&Call, Problem> {
         if !self.scope.is_unrestricted {
-            self.call.principal().require(Right::Read(S::NAME))?;
+            self.require(if self.scope.accepts_tenant { Right::TenantRead(S::NAME) } else { Right::Read(S::NAME) })?;
         }
         Ok(&self.call)
     }
@@ -345,6 +346,12 @@ impl<S> Caller<S> {
         self.with(Scope { is_unrestricted: true, ..self.scope.clone() })
     }
 
+    /// Also reads and sends for a sender that has only the rules of a tenant: `read:SERVICE/TENANT`, `write:SERVICE/TENANT`. **The
+    /// handler must limit that sender to the data of [its tenant](Caller::tenant)**, for example by beginning each key with it.
+    pub fn for_tenant(&self) -> Self {
+        self.with(Scope { accepts_tenant: true, ..self.scope.clone() })
+    }
+
     fn with(&self, scope: Scope) -> Self {
         Caller { call: self.call.clone(), scope, service: PhantomData }
     }
@@ -355,6 +362,14 @@ impl<S> Caller<S> {
     /// The sender of the request. `None`: nobody has signed in, because the route is public or the cluster has no key.
     pub fn principal(&self) -> Option<&Principal> {
         Some(self.call.principal()).filter(|principal| !principal.name().is_empty())
+    }
+
+    /// The tenant to which the sender is limited in this service. `None`: it is not limited to one.
+    pub fn tenant(&self) -> Option<&str>
+    where
+        S: Contract,
+    {
+        self.call.principal().tenant(S::NAME)
     }
 
     /// Refuses the request unless its sender has a right. For rights that depend on the request.

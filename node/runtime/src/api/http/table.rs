@@ -110,7 +110,8 @@ impl RouteTable {
             };
 
             for right in rights {
-                if let Right::Read(name) | Right::Write(name) = right
+                if let Right::Read(name) | Right::Write(name) | Right::TenantRead(name) | Right::TenantWrite(name) =
+                    right
                     && !services.contains(name)
                 {
                     warnings.push(format!(

@@ -119,7 +119,9 @@ async fn require_access(log: &Log, service: &str, call: &pb::CommandCall) -> Res
     let principal = call.cause.as_ref().map_or("", |cause| cause.principal.as_str());
     let right = match call.what {
         Some(What::Redrive(_) | What::Discard(_) | What::Cancel(_) | What::Skip(_)) => Right::Operate,
-        Some(What::Command(_) | What::PublicCommand(_)) | None => Right::Write(service),
+        // A route has made this command. Only that route knows whether it serves tenants.
+        Some(What::Command(_)) => Right::TenantWrite(service),
+        Some(What::PublicCommand(_)) | None => Right::Write(service),
     };
     if principal.is_empty() { Ok(()) } else { Principal::require_again(log, principal, right).await }
 }

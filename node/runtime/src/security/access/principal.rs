@@ -169,6 +169,11 @@ impl Principal {
         ProducerId(id)
     }
 
+    /// The tenant to which the principal is limited in a service, by a rule such as `read:SERVICE/TENANT`.
+    pub fn tenant(&self, service: &str) -> Option<&str> {
+        self.rules.tenant(service)
+    }
+
     /// Whether the principal has a right.
     pub fn may(&self, right: Right<'_>) -> bool {
         !right.is_of_nobody() && (right == Right::Cursor(&self.name) || self.rules.allow(right))

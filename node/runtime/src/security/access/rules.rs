@@ -1,6 +1,6 @@
 //! Rights, rules and roles. A right is what a request needs. A rule, such as `read:orders`, gives rights to a principal (a named
 //! client). A role is a short name for several rules. This module does no I/O.
-use corduroy_log::{LogError, PEOPLE_TOPIC, TOPIC_NAME_BYTES, check_cursor_name, check_topic_name};
+use corduroy_log::{LogError, PEOPLE_TOPIC, TOPIC_NAME_BYTES, check_cursor_name, check_name, check_topic_name};
 use std::{collections::BTreeSet, fmt};
 
 /// Bytes of an invalid rule that an error quotes. Texts in requests can have megabytes.
@@ -23,6 +23,11 @@ pub enum Right<'a> {
     Read(&'a str),
     /// Append to this topic, or send commands to this service.
     Write(&'a str),
+    /// As [`Right::Read`] for this service, but the rule `read:SERVICE/TENANT` is enough. For a route that itself limits a tenant to
+    /// its own data: see `Caller::for_tenant`. No built-in route, and no other port, accepts the rules of a tenant.
+    TenantRead(&'a str),
+    /// As [`Right::TenantRead`], for commands and the rule `write:SERVICE/TENANT`.
+    TenantWrite(&'a str),
     /// Join the groups and change the cursors of this consumer, in topics that the principal may read. A group or cursor belongs
     /// to the consumer `NAME` if it is called `NAME` or `NAME/...`. Each principal has this right for its own name.
     Cursor(&'a str),
@@ -46,7 +51,10 @@ impl<'a> Right<'a> {
     /// The right that a rule gives. Its name may end with `*`. `None`: there is no such rule.
     fn of_rule(rule: &'a str) -> Option<Self> {
         let beginning = |names: &'a str| names.strip_suffix('*').unwrap_or(names);
-        let is_valid = |names: &'a str| names == "*" || check_topic_name(beginning(names)).is_ok();
+        let is_valid = |names: &'a str| match names.split_once('/') {
+            Some((service, tenant)) => check_topic_name(service).is_ok() && check_name(tenant).is_ok(),
+            None => names == "*" || check_topic_name(beginning(names)).is_ok(),
+        };
         match (rule, rule.split_once(':')) {
             ("metrics", _) => Some(Right::Metrics),
             ("operate", _) => Some(Right::Operate),
@@ -65,7 +73,13 @@ impl<'a> Right<'a> {
 
     /// Whether no principal has this right, not even an administrator or the sender of a request to a public route.
     pub(super) fn is_of_nobody(&self) -> bool {
-        matches!(self, Right::Read(PEOPLE_TOPIC) | Right::Write(PEOPLE_TOPIC))
+        matches!(
+            self,
+            Right::Read(PEOPLE_TOPIC)
+                | Right::Write(PEOPLE_TOPIC)
+                | Right::TenantRead(PEOPLE_TOPIC)
+                | Right::TenantWrite(PEOPLE_TOPIC)
+        )
     }
 
     /// The rule that gives this right, and no more than necessary.
@@ -76,6 +90,8 @@ impl<'a> Right<'a> {
             Right::Read(name) | Right::Write(name) if name.starts_with('_') => "admin".into(),
             Right::Read(name) => format!("read:{name}"),
             Right::Write(name) => format!("write:{name}"),
+            Right::TenantRead(name) => Right::Read(name).rule(),
+            Right::TenantWrite(name) => Right::Write(name).rule(),
             Right::Cursor(name) if is_consumer(name) => format!("cursor:{name}"),
             // In a rule, a star stands for any text. So no rule names exactly a consumer that has one.
             Right::Cursor(name) => match name.split_once('*') {
@@ -103,8 +119,8 @@ impl fmt::Display for Right<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Right::Metrics => f.write_str("see metrics"),
-            Right::Read(name) => write!(f, "read {name}"),
-            Right::Write(name) => write!(f, "write {name}"),
+            Right::Read(name) | Right::TenantRead(name) => write!(f, "read {name}"),
+            Right::Write(name) | Right::TenantWrite(name) => write!(f, "write {name}"),
             Right::Cursor(name) => write!(f, "change the cursors of {name}"),
             Right::Operate => f.write_str("operate the cluster"),
             Right::Admin => f.write_str("administer the cluster"),
@@ -113,7 +129,7 @@ impl fmt::Display for Right<'_> {
 }
 
 /// The rules of a principal: `read:NAME` and `write:NAME` (a topic or a service; `*` at the end stands for any text),
-/// `cursor:NAME`, `metrics`, `operate` and `admin`. Everything else is denied.
+/// `read:SERVICE/TENANT`, `write:SERVICE/TENANT`, `cursor:NAME`, `metrics`, `operate` and `admin`. Everything else is denied.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Rules(BTreeSet<String>);
 
@@ -128,7 +144,7 @@ impl Rules {
     /// # Errors
     /// [`LogError::Invalid`], which names the invalid rule and the valid ones, or asks for a rule if there is none.
     pub(crate) fn parse(texts: &[String]) -> Result<Self, LogError> {
-        const VALID: &str = "read:NAME or write:NAME (a topic or a service, such as orders, order* or *), \
+        const VALID: &str = "read:NAME or write:NAME (a topic or a service, such as orders, order* or *; SERVICE/TENANT for one tenant), \
                              cursor:NAME (a cursor or a group, up to its first /), metrics, operate, admin, or a role (admin, operator, writer, reader, metrics)";
         if texts.is_empty() {
             return Err(LogError::Invalid(format!("no rule is given: expected {VALID}")));
@@ -145,7 +161,19 @@ impl Rules {
                 return Err(LogError::Invalid(format!("invalid rule {short:?}: expected {VALID}")));
             }
         }
+
+        let tenants = BTreeSet::from_iter(rules.iter().filter_map(|rule| Some(split_tenant_rule(rule)?.1)));
+        if let [one, another, ..] = Vec::from_iter(tenants)[..] {
+            let why = format!("the rules name the tenants {one} and {another}: give each tenant its own credentials");
+            return Err(LogError::Invalid(why));
+        }
         Ok(Rules(rules))
+    }
+
+    /// The tenant that a rule for this service names.
+    pub(crate) fn tenant(&self, service: &str) -> Option<&str> {
+        let mut named = self.0.iter().filter_map(|rule| split_tenant_rule(rule));
+        named.find(|(name, _)| *name == service).map(|(_, tenant)| tenant)
     }
 
     /// The rules of a stored grant. Rules that only a later version knows allow nothing.
@@ -160,13 +188,22 @@ impl Rules {
             Some(beginning) => needed.starts_with(beginning),
             None => *rule == needed || rule == "admin",
         };
-        self.0.iter().any(matches)
+        let accepts_tenant = matches!(right, Right::TenantRead(_) | Right::TenantWrite(_));
+        self.0.iter().any(|rule| match rule.split_once('/') {
+            Some((of_service, _)) => accepts_tenant && of_service == needed,
+            None => matches(rule),
+        })
     }
 
     /// The rules as [`Rules::parse`] accepts them, without roles, in alphabetical order.
     pub(crate) fn texts(&self) -> Vec<String> {
         self.0.iter().cloned().collect()
     }
+}
+
+/// The service and the tenant of a rule such as `read:campaign/mall-1`.
+fn split_tenant_rule(rule: &str) -> Option<(&str, &str)> {
+    rule.split_once(':')?.1.split_once('/')
 }
 
 /// Continues the sentence "it may: ...".
@@ -198,6 +235,21 @@ mod tests {
 
     fn parse(texts: &[&str]) -> Result<Rules, LogError> {
         Rules::parse(&texts.iter().map(|text| String::from(*text)).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn rule_of_a_tenant_counts_only_where_tenants_are_expected() {
+        let tenant = rules(&["read:orders/north"]);
+        assert!(tenant.allow(Right::TenantRead("orders")) && rules(&["reader"]).allow(Right::TenantRead("orders")));
+        assert_eq!((tenant.tenant("orders"), tenant.tenant("order")), (Some("north"), None));
+
+        let others = [Right::TenantWrite("orders"), Right::TenantRead("order"), Right::Read("orders/north")];
+        assert_eq!(ALL.into_iter().chain(others).find(|right| tenant.allow(*right)), None);
+
+        for invalid in ["read:orders/", "read:orders/*", "read:*/north", "read:_people/north", "read:orders/a/b"] {
+            parse(&[invalid]).expect_err(invalid);
+        }
+        parse(&["read:orders/north", "write:orders/south"]).expect_err("two tenants");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::{
 };
 use corduroy::{
     axum::{http::HeaderMap, response::Response},
-    http::Paging,
+    http::{Paging, ProblemKind},
     prelude::*,
 };
 use corduroy_shop_proto::campaign as pb;
@@ -136,6 +136,16 @@ async fn list(
         (Kind::Event, None) => EVENTS.to_owned(),
         (Kind::Event, Some(campaign)) => events_prefix(campaign),
     };
+
+    let campaigns = &campaigns.for_tenant();
+    if let Some(own) = campaigns.tenant()
+        && filter.tenant.get_or_insert_with(|| own.into()) != own
+    {
+        return Err(Problem::new(
+            ProblemKind::NOT_ALLOWED,
+            format!("these credentials are limited to the tenant {own}"),
+        ));
+    }
     // An event belongs to the tenant of its campaign.
     if let Some(tenant) = filter.tenant.take_if(|_| kind == Kind::Event) {
         filter.campaigns = Some(campaigns_of(campaigns, &tenant).await?);

@@ -9,9 +9,13 @@
 //! Whether an entry is live is calculated for each request. The time is that of the node's clock, or the log time of
 //! the data if that is later: a slow clock cannot undo a start that is in the log.
 //!
-//! - `requests`: parses bodies and conditions. `listing`: lists.
+//! The credentials of a tenant reach only its own campaigns, with their events and offers. These handlers filter what it reads, and
+//! the rules check its commands.
+//!
+//! - `requests`: parses bodies and conditions. `listing`: lists. `offers`: personal offers.
 mod caching;
 mod listing;
+mod offers;
 mod requests;
 
 use self::{caching::ETag, listing::EntryQuery, requests::EntryRequest};
@@ -31,6 +35,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+const READ: Right<'_> = Right::TenantRead("campaign");
+const WRITE: Right<'_> = Right::TenantWrite("campaign");
+
 /// All routes of campaigns and their events. `max_age`: how long responses may be cached.
 pub(crate) fn routes(max_age: Duration) -> Routes {
     let events_of = cacheable(get(listing::of_campaign))
@@ -44,6 +51,7 @@ pub(crate) fn routes(max_age: Duration) -> Routes {
     let mut routes = Routes::new()
         .merge(campaigns.with_state(Resource { kind: Kind::Campaign, max_age }))
         .merge(events.with_state(Resource { kind: Kind::Event, max_age }))
+        .merge(offers::routes())
         .path_parameter("id", &json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX, "examples": [0] }));
     // The reference systems, whose APIs the shop reimplements (`docs/shop/coverage.md`), serve campaigns under two names.
     for rest in ["", "/live", "/{id}", "/{id}/events"] {
@@ -92,12 +100,12 @@ fn routes_of(kind: Kind, path: &str) -> Routes<Resource> {
         .route(&format!("{path}/{{id}}"), show)
         .route(path, create)
         .route(&format!("{path}/{{id}}"), conditional)
-        .needs(Right::Write("campaign"))
+        .needs(WRITE)
 }
 
 /// A read that any node answers from its own replica, and that clients may cache.
 fn cacheable(read: Endpoint<Resource>) -> Endpoint<Resource> {
-    read.needs(Right::Read("campaign"))
+    read.needs(READ)
         .consistency(Freshness::Nearby)
         .header("If-None-Match", "The ETag of an earlier response: 304 if the response has not changed.")
         .response(StatusCode::NOT_MODIFIED, "not changed since the response that If-None-Match names")
@@ -213,10 +221,23 @@ fn cache_seconds(campaigns: &Caller<Campaign>, max_age: Duration, until: Option<
     is_cacheable.then_some(left.min(max_age.as_secs()))
 }
 
-/// The campaign or event with the id in a path.
+/// Whether the sender of a request may see a campaign.
+fn is_visible(campaigns: &Caller<Campaign>, campaign: &pb::Entry) -> bool {
+    campaigns.tenant().is_none_or(|tenant| campaign.tenant.as_deref() == Some(tenant))
+}
+
+/// The campaign or event with the id in a path. That of another tenant is unknown.
 async fn find(campaigns: &Caller<Campaign>, kind: Kind, id: &str) -> Result<pb::Entry, Problem> {
     let id = kind.id(id)?;
-    campaigns.get(&kind.key(id)).await?.ok_or_else(|| Problem::unknown(kind.name(), &id.to_string()))
+    let unknown = || Problem::unknown(kind.name(), &id.to_string());
+    let campaigns = campaigns.for_tenant();
+    let entry = campaigns.get(&kind.key(id)).await?.ok_or_else(unknown)?;
+
+    let campaign = match entry.campaign.filter(|_| campaigns.tenant().is_some()) {
+        Some(id) => &campaigns.get(&campaign_key(id)).await?.ok_or_else(unknown)?,
+        None => &entry,
+    };
+    if is_visible(&campaigns, campaign) { Ok(entry) } else { Err(unknown()) }
 }
 
 async fn show(
@@ -232,7 +253,8 @@ async fn show(
 
 /// Sends a command. In its problems, fields have the names that they have in the JSON body.
 async fn send(campaigns: &Caller<Campaign>, key: &str, command: Command) -> Result<pb::Reply, Problem> {
-    campaigns.send(key, &pb::Command { command: Some(command) }).await.map_err(|problem| {
+    let command = pb::Command { command: Some(command), tenant: campaigns.tenant().map(str::to_owned) };
+    campaigns.for_tenant().send(key, &command).await.map_err(|problem| {
         let problem = problem.with_renamed_path("start", "startDate").with_renamed_path("end", "endDate");
         problem.with_renamed_path("campaign", "campaignEventId")
     })
@@ -249,6 +271,7 @@ async fn create(
     uri: Uri,
     Json(request): Json<EntryRequest>,
 ) -> Result<Response, Problem> {
+    let request = request.with_default_tenant(campaigns.tenant());
     // The entry has no key yet: the service assigns its id.
     let entry = send_and_get(&campaigns, kind.name(), Command::Create(requests::create(request, kind)?)).await?;
     let location = [(header::LOCATION, format!("{}/{}", uri.path(), entry.id))];
@@ -263,6 +286,7 @@ async fn replace(
     Json(request): Json<EntryRequest>,
 ) -> Result<Response, Problem> {
     let key = kind.key(kind.id(&id)?);
+    let request = request.with_default_tenant(campaigns.tenant());
     let change = requests::replace(request, kind, requests::condition(&headers)?)?;
     Ok(entry_response(&send_and_get(&campaigns, &key, Command::Replace(change)).await?))
 }

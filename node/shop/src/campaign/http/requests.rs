@@ -23,6 +23,11 @@ pub(super) struct EntryRequest {
 }
 
 impl EntryRequest {
+    /// A tenant need not name itself.
+    pub(super) fn with_default_tenant(self, sender: Option<&str>) -> Self {
+        EntryRequest { tenant: self.tenant.or(sender.map(str::to_owned)), ..self }
+    }
+
     /// Leaves out the field that this kind does not have.
     fn for_kind(self, kind: Kind) -> Self {
         match kind {

@@ -5,7 +5,7 @@
 use super::{
     Campaign,
     entry::{check, check_version, date_outside, unknown_entry},
-    keys, phase,
+    keys, offers, phase,
 };
 use corduroy::service::{Decide, Head, Refusal};
 use corduroy_shop_proto::campaign::{self as pb, Phase, event::Event};
@@ -40,6 +40,7 @@ pub(crate) fn create(
         version: 1,
         tenant: create.tenant.clone(),
         phase: Phase::Upcoming.into(),
+        offer: None,
     };
 
     check(&entry)?;
@@ -112,13 +113,14 @@ pub(crate) fn delete(
 
     if entry.campaign.is_none() {
         events(head, entry.id).iter().for_each(|event| remove(event, cx));
+        offers::sweep(head, entry.id, cx);
     }
     remove(&entry, cx);
     cx.reply(pb::Reply::default());
     Ok(())
 }
 
-fn find(head: &Head<'_, Campaign>, key: &str) -> Result<pb::Entry, Refusal> {
+pub(super) fn find(head: &Head<'_, Campaign>, key: &str) -> Result<pb::Entry, Refusal> {
     let (what, id) = keys::parse(key);
     head.get(key).ok_or_else(|| unknown_entry(what, id))
 }

@@ -7,15 +7,21 @@ pub const MAX_NAME: usize = 500;
 
 /// Checks the name and the dates of an entry.
 pub(crate) fn check(entry: &pb::Entry) -> Result<(), Refusal> {
-    if entry.name.trim().is_empty() {
+    check_name(&entry.name)?;
+    if entry.end < entry.start {
+        return Err(Refusal::rule("end", "the end is before the start"));
+    }
+    Ok(())
+}
+
+/// Checks the name of an entry or an offer.
+pub(crate) fn check_name(name: &str) -> Result<(), Refusal> {
+    if name.trim().is_empty() {
         return Err(Refusal::rule("name", "the name is empty"));
     }
     // A character has at most four bytes, so characters of very long names need not be counted.
-    if entry.name.len() > 4 * MAX_NAME || entry.name.chars().count() > MAX_NAME {
+    if name.len() > 4 * MAX_NAME || name.chars().count() > MAX_NAME {
         return Err(Refusal::rule("name", format!("the name has more than {MAX_NAME} characters")));
-    }
-    if entry.end < entry.start {
-        return Err(Refusal::rule("end", "the end is before the start"));
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 //!   c/<campaign>                a campaign
 //!   e/<event>                   an event, to find it by its id
 //!   m/<campaign>/e/<event>      the same event, to list the events of a campaign
+//!   o/<campaign>/<customer>     a personal offer
 //! ```
 //!
 //! An event is stored under both of its keys. Changes of it are emitted with the longer key, which ends with the
@@ -30,6 +31,16 @@ pub fn of_campaign(campaign: u64) -> String {
     format!("m/{campaign:020}/{EVENTS}")
 }
 
+/// Prefix of the keys of the offers of a campaign.
+pub fn offers_of(campaign: u64) -> String {
+    format!("o/{campaign:020}/")
+}
+
+/// The key of an offer.
+pub fn offer(campaign: u64, customer: &str) -> String {
+    offers_of(campaign) + customer
+}
+
 /// The key that commands for an entry have.
 pub(crate) fn of(entry: &pb::Entry) -> String {
     if entry.campaign.is_some() { event(entry.id) } else { campaign(entry.id) }
@@ -42,7 +53,7 @@ pub(crate) fn emit_key(id: u64, campaign: Option<u64>) -> String {
 
 /// All keys under which an entry is stored. `key` is the one that a change was emitted with.
 pub(crate) fn affected(key: &str) -> Vec<&str> {
-    let short = key.find("/e/").and_then(|at| key.get(at + 1..));
+    let short = key.find("/e/").filter(|_| key.starts_with("m/")).and_then(|at| key.get(at + 1..));
     [key].into_iter().chain(short).collect()
 }
 

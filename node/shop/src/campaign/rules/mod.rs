@@ -11,14 +11,16 @@
 //! announced once, and again if the dates are moved.
 //!
 //! - `change`: commands of clients. `entry`: checks of a single entry. `phase`: announces starts and ends.
-//! - `keys`: keys of entries.
+//! - `offers`: discounts for single customers. `tenants`: limits a tenant to its campaigns. `keys`: keys of entries and offers.
 //!
 //! **Invariant** (INV-30): every event belongs to an existing campaign, and lies within its dates. **Invariant**
 //! (INV-31): ids of campaigns are 0, 1, 2 and so on, those of events too, and none is reused.
 mod change;
 mod entry;
 mod keys;
+mod offers;
 mod phase;
+mod tenants;
 
 #[cfg(all(test, feature = "testing"))]
 mod tests;
@@ -26,7 +28,9 @@ mod tests;
 pub use self::{
     change::MAX_EVENTS,
     entry::MAX_NAME,
-    keys::{CAMPAIGNS, EVENTS, campaign as campaign_key, event as event_key, of_campaign},
+    keys::{
+        CAMPAIGNS, EVENTS, campaign as campaign_key, event as event_key, of_campaign, offer as offer_key, offers_of,
+    },
     phase::{is_live, next_change},
 };
 use corduroy::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, contract};
@@ -46,12 +50,20 @@ impl Service for Campaign {
     type Partition = pb::Partition;
 
     fn decide(&self, head: &Head<'_, Self>, input: Input<'_, Self>, cx: &mut Decide<'_, Self>) -> Result<(), Refusal> {
+        if let pb::Command { command: Some(command), tenant: Some(tenant) } = &input.command {
+            tenants::check(head, input.key, command, tenant)?;
+        }
+
         match &input.command.command {
             Some(Command::Create(create)) => change::create(head, create, cx)?,
             Some(Command::Replace(asked)) => change::change(head, input.key, asked, change::REPLACE, cx)?,
             Some(Command::Patch(asked)) => change::change(head, input.key, asked, change::PATCH, cx)?,
             Some(Command::Delete(delete)) => change::delete(head, input.key, delete, cx)?,
             Some(Command::Due(due)) => phase::announce(head, input.key, due, cx),
+            Some(Command::MakeOffer(wanted)) => offers::make(head, input.key, wanted, cx)?,
+            Some(Command::RedeemOffer(customer)) => offers::redeem(head, input.key, customer, cx)?,
+            Some(Command::WithdrawOffer(customer)) => offers::withdraw(head, input.key, customer, cx)?,
+            Some(Command::SweepOffers(campaign)) => offers::sweep(head, *campaign, cx),
             None => cx.fault("unknown command type"),
         }
         Ok(())
@@ -67,7 +79,8 @@ impl Service for Campaign {
 
     fn evolve(state: &mut Option<pb::Entry>, _key: &str, event: &pb::Event, _at: At) {
         match &event.event {
-            Some(Event::CampaignDeleted(_) | Event::EventDeleted(_)) => *state = None,
+            Some(Event::CampaignDeleted(_) | Event::EventDeleted(_) | Event::OfferDeleted(_)) => *state = None,
+            Some(Event::OfferMade(offer) | Event::OfferRedeemed(offer)) => *state = Some(offers::state_of(offer)),
             Some(
                 Event::CampaignCreated(entry)
                 | Event::CampaignReplaced(entry)

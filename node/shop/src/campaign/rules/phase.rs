@@ -52,7 +52,7 @@ pub(crate) fn set_timer(entry: &pb::Entry, cx: &mut Decide<'_, Campaign>) {
 
     let left = Duration::from_micros(due.saturating_sub(cx.now().0));
     let command = Command::Due(pb::Due { version: entry.version });
-    cx.timer_for(keys::of(entry), TIMER).after(left, pb::Command { command: Some(command) });
+    cx.timer_for(keys::of(entry), TIMER).after(left, pb::Command { command: Some(command), tenant: None });
 }
 
 /// Cancels the timer of an entry, if it has one.

@@ -25,7 +25,7 @@ fn at(seconds: u64) -> u64 {
 }
 
 fn decide(rules: &mut Rules<Campaign>, key: &str, command: Command) -> Then<Campaign> {
-    let then = rules.when(key, &pb::Command { command: Some(command) });
+    let then = rules.when(key, &pb::Command { command: Some(command), tenant: None });
     assert_eq!((then.fault(), then.retry()), (None, None));
     then
 }
@@ -379,4 +379,48 @@ fn unreadable_command_becomes_dead_letter() {
     let end = u64::MAX;
     let create = pb::Create { name: "a".into(), start, end, ..pb::Create::default() };
     assert!(execute(&mut rules, "new", Command::Create(create)).is_ok(), "the largest time is valid");
+}
+
+fn offer_to(customer: &str, discount_percent: u32) -> Command {
+    Command::MakeOffer(pb::MakeOffer { customer: customer.into(), name: "welcome".into(), discount_percent })
+}
+
+#[test]
+fn offer_is_redeemed_once_by_its_customer_while_its_campaign_is_live() {
+    let mut rules = rules();
+    let key = campaign_key(create(&mut rules, None, 10, 20).id);
+    let refusal =
+        |rules: &mut Rules<Campaign>, command| execute(rules, &key, command).err().map(|why| why.name().to_owned());
+    let redeem = |customer: &str| Command::RedeemOffer(customer.into());
+
+    for (seconds, command, expected) in [
+        (0, offer_to("ada", 101), Some("rule-violated")),
+        (0, offer_to("ada", 15), None),
+        (0, offer_to("bob", 15), None),
+        (0, redeem("ada"), Some("campaign-not-live")),
+        (10, redeem("eve"), Some("unknown-offer")),
+        (0, redeem("ada"), None),
+        (0, redeem("ada"), Some("offer-redeemed")),
+        (0, offer_to("ada", 20), Some("offer-redeemed")),
+        (0, Command::WithdrawOffer("ada".into()), Some("offer-redeemed")),
+        (11, redeem("bob"), Some("campaign-not-live")),
+        (0, Command::WithdrawOffer("bob".into()), None),
+        (0, redeem("bob"), Some("unknown-offer")),
+    ] {
+        rules.wait(seconds * SECOND);
+        assert_eq!(refusal(&mut rules, command.clone()).as_deref(), expected, "{command:?}");
+    }
+}
+
+#[test]
+fn offers_of_a_deleted_campaign_are_deleted_in_several_batches() {
+    let mut rules = rules();
+    let key = campaign_key(create(&mut rules, None, 10, 20).id);
+    for customer in 0..=2 * super::offers::SWEEP_SIZE {
+        execute(&mut rules, &key, offer_to(&customer.to_string(), 5)).expect("valid");
+    }
+
+    execute(&mut rules, &key, Command::Delete(pb::Delete::default())).expect("it exists");
+    assert_eq!(rules.wait(SECOND).len(), 2);
+    assert_eq!((rules.states().len(), rules.timers()), (0, 0));
 }
