@@ -5,6 +5,7 @@
 mod commands;
 
 mod cluster;
+mod config;
 mod log;
 mod secure;
 mod shop;

@@ -10,6 +10,7 @@ mod backup_key;
 mod cluster;
 #[cfg(feature = "shell")]
 mod completions;
+mod config;
 pub(crate) mod console_link;
 mod cursors;
 mod dead_letters;
@@ -102,6 +103,7 @@ pub(crate) fn builtin() -> Vec<Subcommand> {
     vec![
         Subcommand::new(CLUSTER, "up", up::run),
         Subcommand::new(CLUSTER, "node", |args, app, _| node::run(args, app)),
+        Subcommand::new(CLUSTER, "config", |args, app, format| config::run(&args, app, format)),
         Subcommand::new(CLUSTER, "status", |args, _, format| status::run(&args, format)),
         Subcommand::new(CLUSTER, "members", |args, _, format| members::run(&args, format)),
         Subcommand::new(CLUSTER, "backup", |args, _, format| backup::run(&args, format)),
@@ -349,12 +351,15 @@ mod tests {
     fn check(command: &clap::Command) {
         const CONNECTION: [&str; 7] = ["admin", "backup-key", "credentials", "format", "grpc", "http", "timeout"];
         let name = command.get_name();
+        let of_node = node::Settings::augment_args(Command::new("node"));
+        let has_flag = |command: &Command, id: &str| command.get_arguments().any(|flag| flag.get_id() == id);
         for flag in command.get_arguments().filter(|arg| arg.get_long().is_some() && !arg.is_hide_set()) {
             let long = flag.get_long().expect("filtered");
             let env = flag.get_env().and_then(|env| env.to_str());
             let variable = format!("CORDUROY_{}", long.replace('-', "_").to_uppercase());
-            let is_setting = name == "node" && is_read_by_configuration(&variable);
-            let expected = (name == "node" && !is_setting || CONNECTION.contains(&long)).then_some(variable.as_str());
+            let is_of_node = has_flag(command, "listen_peer") && has_flag(&of_node, flag.get_id().as_str());
+            let is_setting = is_of_node && is_read_by_configuration(&variable);
+            let expected = (is_of_node && !is_setting || CONNECTION.contains(&long)).then_some(variable.as_str());
             assert_eq!(env, expected, "{name} --{long}");
             assert!(flag.get_help().is_some(), "{name} --{long} has no help text");
         }

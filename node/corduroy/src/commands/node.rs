@@ -5,7 +5,8 @@ use crate::exit;
 use crate::{App, cli::block_on, exit::Failure};
 use corduroy_log::{Halt, OnHalt};
 use corduroy_runtime::{
-    config::{ConfigSources, Flags, LoadedConfig, LogFile, NodeEntry},
+    Builder,
+    config::{ConfigSources, Flags, LoadedConfig, LogFile, NodeEntry, Origin},
     os, signals,
     telemetry::{LogFormat, limit_output, logs},
 };
@@ -14,11 +15,26 @@ use tokio::sync::oneshot;
 
 /// Maximum bytes of the files of `--output` together.
 const MAX_OUTPUT: u64 = 64 << 20;
+/// The variables of the setting `kafka.listen`, and of its flag.
 const KAFKA_VARIABLE: &str = "CORDUROY_KAFKA_LISTEN";
+const KAFKA_FLAG_VARIABLE: &str = "CORDUROY_LISTEN_KAFKA";
 
 /// Run one node of a cluster, until SIGTERM or Ctrl-C.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
+    #[command(flatten)]
+    settings: Settings,
+    /// Shut down when standard input ends: the parent is gone. Tell it by the exit code if the node has left the cluster.
+    #[arg(long, hide = true)]
+    exit_with_parent: bool,
+    /// The file to which standard output and standard error go. The node limits its size.
+    #[arg(long, hide = true)]
+    output: Option<PathBuf>,
+}
+
+// The flags that `node` and `config` share. A doc comment would replace the help of these commands.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct Settings {
     /// Configuration file (TOML).
     #[arg(long, value_name = "FILE", env = "CORDUROY_CONFIG")]
     config: Option<PathBuf>,
@@ -64,23 +80,37 @@ pub(super) struct Args {
     #[arg(long, value_name = "ADDR")]
     listen_admin: Option<String>,
     /// Address for Kafka clients, such as 0.0.0.0:9092: the setting kafka.listen. Default: no such port.
-    #[arg(long, value_name = "ADDR", env = "CORDUROY_LISTEN_KAFKA")]
+    #[arg(long, value_name = "ADDR", env = KAFKA_FLAG_VARIABLE)]
     listen_kafka: Option<String>,
     /// Run without encryption and authentication, for development. Only on loopback addresses.
     #[arg(long)]
     insecure_dev: bool,
     /// Format of log lines on standard error.
     #[arg(long, value_enum, default_value = "auto", env = "CORDUROY_LOG_FORMAT")]
-    log_format: LogFormat,
+    pub log_format: LogFormat,
     /// Level of log lines, or directives such as info,corduroy_log=debug.
     #[arg(long, value_name = "FILTER", default_value = logs::DEFAULT_FILTER, env = "CORDUROY_LOG_LEVEL")]
-    log_level: String,
-    /// Shut down when standard input ends: the parent is gone. Tell it by the exit code if the node has left the cluster.
-    #[arg(long, hide = true)]
-    exit_with_parent: bool,
-    /// The file to which standard output and standard error go. The node limits its size.
-    #[arg(long, hide = true)]
-    output: Option<PathBuf>,
+    pub log_level: String,
+}
+
+impl Settings {
+    /// Loads the configuration from the file, the environment and these flags.
+    pub(super) fn load(&self, app: &App) -> Result<LoadedConfig<Builder>, Failure> {
+        let sources =
+            ConfigSources { file: self.config.clone(), flags: flags(self.clone()), ..ConfigSources::default() };
+        let mut sources = sources.with_process_environment();
+        let Some(address) = &self.listen_kafka else { return Ok(app.load(&sources)?) };
+
+        // Only programs with a Kafka port have this setting, so `Flags` has no field for it.
+        let is_from_variable = sources.environment.get(KAFKA_FLAG_VARIABLE) == Some(address);
+        sources.environment.insert(KAFKA_VARIABLE.into(), address.clone());
+
+        let mut loaded = app.load(&sources)?;
+        if let Some(setting) = loaded.settings.iter_mut().find(|setting| setting.variable() == KAFKA_VARIABLE) {
+            setting.origin = if is_from_variable { Origin::Variable(KAFKA_FLAG_VARIABLE.into()) } else { Origin::Flag };
+        }
+        Ok(loaded)
+    }
 }
 
 /// Examples, the keys of the configuration file, and default ports.
@@ -127,20 +157,13 @@ pub(super) fn run(args: Args, app: &App) -> Result<(), Failure> {
         limit_output(&file).map_err(|error| Failure::start(format!("cannot open {}: {error}", file.path.display())))?;
     }
 
-    let Args { exit_with_parent, log_format, .. } = args;
-    let log_level = args.log_level.clone();
-    let file = args.config.clone();
-    let mut sources = ConfigSources { file: file.clone(), ..ConfigSources::default() }.with_process_environment();
-    if let Some(address) = &args.listen_kafka {
-        // Only programs with a Kafka port have this setting, so `Flags` has no field for it.
-        sources.environment.insert(KAFKA_VARIABLE.into(), address.clone());
-    }
-    let LoadedConfig { node: mut config, own: node } = app.load(&ConfigSources { flags: flags(args), ..sources })?;
+    let Args { exit_with_parent, settings, .. } = args;
+    let LoadedConfig { node: mut config, own: node, .. } = settings.load(app)?;
 
-    logs::init(log_format, &log_level, config.log_file.as_ref())?;
+    logs::init(settings.log_format, &settings.log_level, config.log_file.as_ref())?;
     os::raise_file_limit().map_err(Failure::start)?;
 
-    let advice = replacement::advice(file.as_deref(), &config);
+    let advice = replacement::advice(settings.config.as_deref(), &config);
     let at_halt = advice.clone();
     config.log.on_halt = OnHalt::exit_with(move |halt| {
         if replacement::is_needed(halt.exit_code()) {
@@ -173,7 +196,7 @@ pub(super) fn run(args: Args, app: &App) -> Result<(), Failure> {
     })
 }
 
-fn flags(args: Args) -> Flags {
+fn flags(args: Settings) -> Flags {
     let mut flags = Flags {
         cluster_key: args.cluster_key,
         cluster_id: args.cluster_id,

@@ -1,6 +1,6 @@
 //! Reads the sources of the configuration and merges them.
 use super::{
-    ConfigError, NodeConfig, SettingsReader,
+    ConfigError, Listen, NodeConfig, SettingsReader,
     flags::{FLAG_KEYS, Flags, NodeEntry},
     reader::NumberDescription,
     units::{Names, Switch},
@@ -12,10 +12,13 @@ use figment::{
     value::{Dict, Map, Value},
 };
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsString,
     path::{Path, PathBuf},
 };
+
+/// The name of the source that has the flags.
+const COMMAND_LINE: &str = "from the command line";
 
 /// The sources of a configuration. Flags override the environment, which overrides the file.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +48,39 @@ pub struct LoadedConfig<A> {
     pub node: NodeConfig,
     /// The settings of the program.
     pub own: A,
+    /// Each setting of both, sorted by key.
+    pub settings: Vec<Setting>,
+}
+
+/// The value of a setting, and where it comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Setting {
+    /// Its key in the configuration file, such as `limits.record`.
+    pub key: String,
+    /// The value, for people. That of a secret is `(secret)`. `None`: it is not set, and declares no default.
+    pub value: Option<String>,
+    /// The source that has won.
+    pub origin: Origin,
+}
+
+/// Where the value of a setting comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// No source has the setting.
+    Default,
+    /// The configuration file.
+    File(PathBuf),
+    /// The environment variable with this name.
+    Variable(String),
+    /// The command line.
+    Flag,
+}
+
+impl Setting {
+    /// The name of its environment variable.
+    pub fn variable(&self) -> String {
+        variable_name(&self.key)
+    }
 }
 
 impl NodeConfig {
@@ -75,16 +111,69 @@ impl NodeConfig {
 
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
         let mut reader = merge_sources(sources, &keys)?;
-        let mut node = NodeConfig::read(&mut reader);
+        let node = NodeConfig::read(&mut reader);
         let own = read_own(&mut reader);
-        if let Ok(node) = &mut node {
-            node.log.shared_settings = reader.shared_settings();
+        if let Some(first) = reader.errors.drain(..).next() {
+            return Err(first);
         }
 
-        match reader.errors.into_iter().next() {
-            Some(first) => Err(first),
-            None => Ok(LoadedConfig { node: node?, own }),
+        let mut node = node?;
+        node.log.shared_settings = reader.shared_settings();
+        remember_derived(&mut reader, &node);
+
+        let keys = BTreeSet::from_iter(keys.into_iter().filter(|key| !is_field_of_node(key)));
+        let settings = keys.into_iter().map(|key| describe(key, &reader, &sources.flags)).collect();
+        Ok(LoadedConfig { node, own, settings })
+    }
+}
+
+/// Tells the reader the defaults that follow from other settings.
+fn remember_derived(reader: &mut SettingsReader, node: &NodeConfig) {
+    let Listen { http, grpc, peer, admin } = node.listen;
+    for (key, address) in [("listen.http", http), ("listen.grpc", grpc), ("listen.peer", peer), ("listen.admin", admin)]
+    {
+        // The port of a node that joins may depend on the id that it gets.
+        if address.port() != 0 {
+            reader.remember(key, address);
         }
+    }
+
+    reader.remember("insecure_dev", reader.is_insecure());
+    if !node.log.services.is_empty() {
+        reader.remember("services", format!("{:?}", node.log.services));
+    }
+}
+
+fn describe(key: &str, reader: &SettingsReader, flags: &Flags) -> Setting {
+    // These two flags are not serialized, so the reader does not know their origin.
+    let path = match key {
+        "cluster_key" => flags.cluster_key.as_ref(),
+        "data" => flags.data.as_ref(),
+        _ => None,
+    };
+    if let Some(path) = path {
+        return Setting { key: key.into(), value: Some(path.display().to_string()), origin: Origin::Flag };
+    }
+
+    let origin = match (reader.source_of(key), reader.file_of(key)) {
+        (None, _) => Origin::Default,
+        (Some(_), Some(file)) => Origin::File(file.into()),
+        (Some(COMMAND_LINE), None) => Origin::Flag,
+        (Some(_), None) => Origin::Variable(variable_name(key)),
+    };
+    Setting { key: key.into(), value: reader.show(key), origin }
+}
+
+/// Whether a key is a field of the elements of the list `nodes`, and no setting of its own.
+fn is_field_of_node(key: &str) -> bool {
+    key.starts_with("nodes.")
+}
+
+fn variable_name(key: &str) -> String {
+    match key {
+        "node_id" => "CORDUROY_ID".to_owned(),
+        "nodes" => "CORDUROY_PEERS".to_owned(),
+        _ => format!("CORDUROY_{}", key.replace('.', "_").to_uppercase()),
     }
 }
 
@@ -123,7 +212,7 @@ pub fn keys<A>(read_own: impl Fn(&mut SettingsReader) -> A) -> Vec<String> {
 
 /// Each key of a node with its default and its range, sorted. Both are empty unless the value is a number.
 #[doc(hidden)]
-pub fn reference() -> std::collections::BTreeSet<[String; 3]> {
+pub fn reference() -> BTreeSet<[String; 3]> {
     let mut reader = SettingsReader::default();
     let _ = NodeConfig::read(&mut reader);
 
@@ -239,15 +328,8 @@ struct Variable<'a> {
 impl<'a> Variable<'a> {
     /// The variable of a key. `None`: the variable is not set, or it belongs to a flag and is empty.
     fn find(key: &'a str, environment: &BTreeMap<String, String>) -> Result<Option<Self>, ConfigError> {
-        let variable = match key {
-            "node_id" => "CORDUROY_ID".to_owned(),
-            "nodes" => "CORDUROY_PEERS".to_owned(),
-            // These are fields of the elements of a list.
-            _ if key.starts_with("nodes.") => return Ok(None),
-            _ => format!("CORDUROY_{}", key.replace('.', "_").to_uppercase()),
-        };
-
-        let Some(text) = environment.get(&variable) else { return Ok(None) };
+        let variable = variable_name(key);
+        let Some(text) = environment.get(&variable).filter(|_| !is_field_of_node(key)) else { return Ok(None) };
         if text.is_empty() && FLAG_KEYS.contains(&key) {
             return Ok(None);
         }
@@ -306,7 +388,7 @@ struct FlagSource<'a>(Serialized<&'a Flags>);
 
 impl Provider for FlagSource<'_> {
     fn metadata(&self) -> Metadata {
-        Metadata::named("from the command line")
+        Metadata::named(COMMAND_LINE)
     }
     fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
         self.0.data()

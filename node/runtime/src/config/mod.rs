@@ -38,7 +38,7 @@ pub(crate) use self::validate::{reachable_address, split_address};
 pub use self::{
     backup::{BackupConfig, is_bucket},
     flags::{Flags, InvalidNodeEntry, NodeEntry},
-    load::{ConfigSources, LoadedConfig, keys, reference},
+    load::{ConfigSources, LoadedConfig, Origin, Setting, keys, reference},
     reader::SettingsReader,
 };
 

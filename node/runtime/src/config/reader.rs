@@ -24,6 +24,7 @@ pub struct SettingsReader {
     values: BTreeMap<String, String>,
     /// The keys that should have the same value on all nodes.
     pub(super) shared_keys: Vec<String>,
+    secret_keys: Vec<String>,
 }
 
 /// The default and the range of a number, as text.
@@ -52,6 +53,7 @@ impl SettingsReader {
             errors: Vec::new(),
             values: BTreeMap::new(),
             shared_keys: Vec::new(),
+            secret_keys: Vec::new(),
         };
 
         match flags {
@@ -96,6 +98,21 @@ impl SettingsReader {
     /// Whether a source has a value for this key.
     pub(super) fn is_set(&self, key: &str) -> bool {
         self.figment.contains(key)
+    }
+
+    /// The source of a value, such as `in node.toml`. `None`: it is not set.
+    pub(super) fn source_of(&self, key: &str) -> Option<&str> {
+        self.figment.find_metadata(key).map(|metadata| &*metadata.name)
+    }
+
+    /// A value as its source has it, or else its default. Secrets are hidden.
+    pub(super) fn show(&self, key: &str) -> Option<String> {
+        match self.figment.find_value(key) {
+            Ok(_) if self.secret_keys.iter().any(|secret| secret == key) => Some("(secret)".into()),
+            Ok(Value::String(_, text)) => Some(text),
+            Ok(value) => serde_json::to_string(&value).ok(),
+            Err(_) => self.ranges.get(key).map(|number| &number.default).or(self.values.get(key)).cloned(),
+        }
     }
 
     /// The file that has the value of this key. `None`: it is not set, or has another source.
@@ -177,6 +194,7 @@ impl SettingsReader {
     /// Secrets, written like [`names`](SettingsReader::names). They are refused unless they are in a file that other users
     /// can neither read nor change.
     pub fn secrets(&mut self, key: &str) -> Vec<String> {
+        self.secret_keys.push(key.to_owned());
         let values = self.get(key).map_or_else(Vec::new, |names: Names| names.0);
         // An empty variable has no secrets.
         if !values.is_empty()
@@ -225,7 +243,7 @@ impl SettingsReader {
     pub(super) fn wrong(&self, key: &str, value: impl Display, problem: impl Into<String>) -> ConfigError {
         // Elements of a list have the source of the list.
         let top = key.split('[').next().unwrap_or(key);
-        let origin = self.figment.find_metadata(top).map_or("default", |metadata| &*metadata.name);
+        let origin = self.source_of(top).unwrap_or("default");
         ConfigError::Value { key: key.into(), value: value.to_string(), origin: origin.into(), problem: problem.into() }
     }
 

@@ -312,6 +312,14 @@ impl Builder {
         Ok(warnings)
     }
 
+    /// As [`Builder::check`], and also checks that the configuration fits the program. Opens no port and no data directory.
+    ///
+    /// # Errors
+    /// Those of [`Builder::start`] about the program and its configuration.
+    pub fn check_config(mut self) -> Result<Vec<String>, StartError> {
+        self.apply_config()
+    }
+
     /// Starts the node and returns when its log is recovered. The node may not be ready yet, because that needs a
     /// leader for every partition, and so other nodes. If it joins a running cluster, this waits for a member.
     ///
@@ -378,15 +386,23 @@ impl Builder {
         })
     }
 
-    /// Applies the configuration, opens the ports, and joins a running cluster if the configuration says so.
-    async fn open_ports(&mut self) -> Result<Ports, StartError> {
-        for warning in self.check()? {
-            tracing::warn!("{warning}");
-        }
+    /// Fits the services and the backup to the configuration. Returns the warnings of [`Builder::check`].
+    fn apply_config(&mut self) -> Result<Vec<String>, StartError> {
+        let warnings = self.check()?;
 
         let config = self.config.as_mut().ok_or(StartError::NoConfig)?;
         self.services.install(&mut config.log)?;
         backup::prepare(config, self.open_bucket)?;
+        Ok(warnings)
+    }
+
+    /// Applies the configuration, opens the ports, and joins a running cluster if the configuration says so.
+    async fn open_ports(&mut self) -> Result<Ports, StartError> {
+        for warning in self.apply_config()? {
+            tracing::warn!("{warning}");
+        }
+
+        let config = self.config.as_mut().ok_or(StartError::NoConfig)?;
         config.log_file.as_ref().map_or(Ok(()), logs::write_to)?;
 
         let ports = join::open_ports(config, &self.site).await?;

@@ -117,7 +117,8 @@ fn error_with(port: u16, text: &str) -> Result<Value, String> {
 async fn crashed_loop_is_reported_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports();
-    let LoadedConfig { node: config, own: builder } = corduroy_shop::app().load(&settings(dir.path(), &ports)).unwrap();
+    let LoadedConfig { node: config, own: builder, .. } =
+        corduroy_shop::app().load(&settings(dir.path(), &ports)).unwrap();
     let node = builder.config(config).service(Counter).start().await.unwrap();
     let http = ports.http;
     let readiness = || json_at(http, "/readiness");
