@@ -1,4 +1,4 @@
-# Alert rules for Prometheus: one for each condition of `status`. docs/operate/monitoring.md explains them.
+# Alert rules for Prometheus: one for each condition of `status`. docs/operate/alerts.md says what to do for each.
 # The nodes judge the conditions, and export them as `corduroy_condition`. The rules only say how long one must last.
 # A node exports only its own view: a peer that it cannot reach may be down, or may run behind a broken link.
 # They expect one job for each cluster, and scrapes at least every 30 seconds.
@@ -122,6 +122,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Only a minority of the nodes of a service has its new build"
+          description: "`status` names the cause, and what helps."
+
+      - alert: CorduroyUpgradeNotFinalized
+        expr: max by (job) (corduroy_condition{condition="upgrade-not-finalized"}) > 0
+        for: 7d
+        labels: { severity: warning }
+        annotations:
+          summary: "A node knows a later protocol version than the cluster uses"
           description: "`status` names the cause, and what helps."
 
       - alert: CorduroyServicePaused

@@ -20,7 +20,8 @@ use crate::{
     error::OpenError,
     halt::Halt,
     id::ClusterId,
-    peer::{self, JoinFailure, PROTOCOL, PROTOCOL_MAX},
+    peer::{self, JoinFailure},
+    protocol,
     wal::{
         Identity,
         recover::{disk_failed, io_error},
@@ -124,7 +125,7 @@ pub async fn join(
         incarnation: incarnation.to_vec().into(),
         zone: request.zone,
         services: request.services,
-        protocol: PROTOCOL_MAX,
+        protocol: protocol::LATEST,
         ..request.address.to_wire()
     };
     let cluster_id = bytes::Bytes::from(request.cluster.0.to_vec());
@@ -132,8 +133,8 @@ pub async fn join(
     save(disk.as_ref(), dir, &joining)?;
 
     let question = pb::JoinRequest {
-        protocol: PROTOCOL,
-        protocol_max: PROTOCOL_MAX,
+        protocol: protocol::OLDEST,
+        protocol_max: protocol::LATEST,
         cluster_id: cluster_id.clone(),
         node: Some(node.clone()),
     };

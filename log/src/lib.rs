@@ -38,6 +38,8 @@ mod topic;
 
 mod deployment;
 
+mod protocol;
+
 mod access;
 
 mod calls;
@@ -138,6 +140,7 @@ pub use self::{
         WriteOutcome,
     },
     peer::Reach,
+    protocol::LATEST as LATEST_PROTOCOL,
     rounds::{MeterScope, Round, RoundMeter, begin_round},
     topic::check_not_people,
 };

@@ -388,3 +388,13 @@ fn pages_for_users_cite_no_ids() {
     }
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
+
+#[test]
+fn every_alert_has_instructions() {
+    let rules = include_str!("../../deploy/monitoring/alerts.yaml")
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- alert: "));
+    let repository = Repository::read();
+    let sections = repository.files["docs/operate/alerts.md"].lines().filter_map(|line| line.strip_prefix("### "));
+    assert_eq!(BTreeSet::from_iter(sections), BTreeSet::from_iter(rules));
+}

@@ -1,6 +1,6 @@
 //! Builds that know different versions, in one simulated cluster.
 use corduroy_log::{
-    ClusterId, Config, Halt, JoinError, JoinRequest, NodeAddress, NodeId, OpenError, join,
+    ClusterId, Config, Halt, JoinError, JoinRequest, LATEST_PROTOCOL, Log, NodeAddress, NodeId, OpenError, join,
     testing::{Sim, SimCluster},
 };
 use std::{
@@ -48,6 +48,12 @@ impl Upgrade {
         self.cluster.sim().sleep(Duration::from_secs(5)).await;
     }
 
+    async fn finalize(&self, node: NodeId) -> Result<u32, String> {
+        let finalized = self.cluster.on(node, async |log: Log| log.finalize_upgrade().await).await;
+        self.cluster.sim().sleep(Duration::from_secs(5)).await;
+        finalized.unwrap().map_err(|error| error.to_string())
+    }
+
     /// The version that each running node uses.
     fn used(&self) -> Vec<u32> {
         (1..=3).filter_map(|node| self.cluster.log(node)).map(|log| log.protocol()).collect()
@@ -55,19 +61,61 @@ impl Upgrade {
 }
 
 #[test]
-fn version_waits_for_every_node_and_then_halts_older_builds() {
+fn all_nodes_can_go_back_until_the_upgrade_is_finalized() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let nodes = Upgrade::start(&sim).await;
+        for node in 1..=3 {
+            nodes.upgrade(node).await;
+        }
+        sim.sleep(Duration::from_mins(2)).await;
+        assert_eq!(nodes.used(), [LATEST_PROTOCOL; 3]);
+
+        for node in 1..=3 {
+            nodes.downgrade(node).await;
+        }
+        nodes.cluster.ready().await;
+        assert_eq!(nodes.finalize(1).await, Ok(LATEST_PROTOCOL), "there is nothing to finalize");
+    });
+}
+
+#[test]
+fn new_cluster_uses_the_latest_version_of_its_founders() {
+    for seed in 0..10 {
+        let sim = Sim::seed(seed);
+        sim.run(async {
+            let cluster = SimCluster::with_config(&sim, 1 + seed % 5, raise);
+            cluster.start().await;
+            sim.sleep(Duration::from_secs(2)).await;
+            assert_eq!(cluster.log(1).unwrap().protocol(), LATEST_PROTOCOL + 1, "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn finalizing_needs_every_node_and_then_halts_older_builds() {
     let sim = Sim::seed(1);
     sim.run(async {
         let nodes = Upgrade::start(&sim).await;
         let old = nodes.used()[0];
         nodes.upgrade(1).await;
         nodes.upgrade(2).await;
-        assert_eq!(nodes.used(), [old; 3], "it waits for node 3");
+        assert!(nodes.finalize(1).await.unwrap_err().contains("node 3 does not know"));
         nodes.downgrade(1).await;
         nodes.upgrade(3).await;
-        assert_eq!(nodes.used(), [old; 3], "it waits for node 1, which has gone back");
+        assert!(nodes.finalize(1).await.unwrap_err().contains("node 1 does not know"));
+
         nodes.upgrade(1).await;
-        assert_eq!(nodes.used(), [old + 1; 3]);
+        nodes.cluster.kill(3);
+        sim.sleep(Duration::from_secs(5)).await;
+        assert!(nodes.finalize(1).await.unwrap_err().contains("node 3 does not answer"));
+        nodes.restart(3).await;
+        assert_eq!(nodes.used(), [old; 3]);
+
+        for node in 1..=3 {
+            assert_eq!(nodes.finalize(node).await, Ok(old + 1));
+            assert_eq!(nodes.used(), [old + 1; 3]);
+        }
 
         nodes.downgrade(2).await;
         let Some(Halt::UnknownEntry(why)) = sim.halted(2) else { panic!("node 2 ignores the version") };

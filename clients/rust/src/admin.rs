@@ -153,7 +153,7 @@ pub struct NodeView {
     pub partitions: u32,
     /// The build of each service on this node, with its versions.
     pub builds: Vec<ServiceBuild>,
-    /// The latest protocol version that its build knows. The cluster uses the lowest one of all members. 0: unknown.
+    /// The latest protocol version that its build knows. 0: unknown.
     pub protocol: u32,
     /// Version of its program. Empty if it does not answer.
     pub version: String,
@@ -234,9 +234,17 @@ pub struct ClusterStatus {
     pub moves: Vec<MoveView>,
     /// Number of partitions whose replicas are being moved, with and without a leader.
     pub pending_moves: u32,
+    /// The protocol version that the cluster uses. 0: unknown. See [`Admin::finalize_upgrade`].
+    pub protocol: u32,
 }
 
 impl ClusterStatus {
+    /// The latest protocol version that any node knows, if the cluster does not use it yet: an upgrade has begun, and is not finalized.
+    pub fn pending_protocol(&self) -> Option<u32> {
+        let known = self.nodes.iter().filter(|node| node.replaced_by.is_none()).map(|node| node.protocol);
+        known.max().filter(|latest| self.protocol > 0 && *latest > self.protocol)
+    }
+
     /// Merges the answers of nodes, as [`Admin::cluster`] does.
     #[doc(hidden)]
     pub fn from_answers(answers: &[v1::NodeStatusResponse]) -> Self {
@@ -647,6 +655,7 @@ pub(crate) fn merge(answers: &[v1::NodeStatusResponse]) -> ClusterStatus {
         topics: topics.into_values().collect(),
         moves: moves.into_values().collect(),
         pending_moves: newest.map_or(0, |answer| answer.pending_moves),
+        protocol: newest.map_or(0, |answer| answer.protocol),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Admin calls that remove nodes, change the replication of a topic, or resume a restored cluster. Also the parts of the cluster
-//! status that say which nodes run each service, and which replicas are being moved.
+//! Admin calls that remove nodes, change the replication of a topic, finalize an upgrade, or resume a restored cluster. Also the
+//! parts of the cluster status that say which nodes run each service, and which replicas are being moved.
 use crate::{Admin, Error, NodeView, TopicInfo, admin::topic, retry::CallKind};
 use corduroy_proto::{Removal, v1};
 use std::{collections::BTreeMap, time::Duration};
@@ -148,6 +148,18 @@ impl Admin {
             Ok(node.resume_cluster(v1::ResumeClusterRequest {}).await?.into_inner())
         });
         resumed.await.map(|resumed| resumed.was_held)
+    }
+
+    /// Lets the cluster use the formats of the release that all its nodes run, and returns that protocol version. **No node can go back
+    /// to an earlier release afterwards.** Repeating this has no further effect.
+    ///
+    /// # Errors
+    /// `Invalid` if a member runs an older release or does not answer; `NotAllowed`, `Unavailable`, `UnknownOutcome`.
+    pub async fn finalize_upgrade(&self) -> Result<u32, Error> {
+        let finalized = self.call(CallKind::Idempotent, |mut node| async move {
+            Ok(node.finalize_upgrade(v1::FinalizeUpgradeRequest {}).await?.into_inner())
+        });
+        finalized.await.map(|finalized| finalized.protocol)
     }
 
     /// Changes the number of replicas of a topic. They are created or removed in the background.

@@ -19,6 +19,7 @@ use crate::{
         FoldOptions,
         checkpoint::{BaseImage, UnreadableCheckpoint},
     },
+    protocol,
     raft::log_id_to_wire,
     wal::{LogHash, OfflinePartition, WalEntry},
     world::{Disk, Env},
@@ -439,5 +440,8 @@ pub(super) fn read_map(read: &mut ReadPart<'_>, path: &Path) -> Result<MapReplay
             entries.into_iter().try_for_each(|entry| replay.apply(entry)).map_err(unknown)?;
         }
     }
+
+    let is_known = replay.map.check_protocol(protocol::LATEST);
+    is_known.map_err(|outdated| BackupError::Refused(outdated.to_string()))?;
     Ok(replay)
 }

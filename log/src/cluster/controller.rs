@@ -229,10 +229,13 @@ impl Controller {
     /// # Errors
     /// The reason for which the node must halt.
     pub(crate) async fn run(self: Arc<Self>, machines: MachineFactory) -> Result<Infallible, Halt> {
+        let is_founding = !self.data().identity.joined && !self.members.has_joined();
         self.join_once().await?;
         self.open_cluster_partition().await?;
         drop(world::spawn(self.clone().register()));
-        drop(world::spawn(self.clone().raise_protocol()));
+        if is_founding {
+            drop(world::spawn(self.clone().choose_first_protocol()));
+        }
 
         let mut seen = None;
         let mut resolved = 0;
@@ -528,8 +531,9 @@ impl Controller {
             if world::timeout(pause, found).await.is_ok() {
                 // Record on disk that this registration is committed. Otherwise an older build that starts here after a crash would
                 // recover a map with its own old registration. It would become ready, while the other nodes still assume that this
-                // node reads the newer event format.
-                if self.builds.iter().any(|build| build.event_format > 1) {
+                // node reads the newer formats.
+                let knows_later_protocol = self.protocol > self.map.get().protocol();
+                if knows_later_protocol || self.builds.iter().any(|build| build.event_format > 1) {
                     self.host.wal.write_committed_positions();
                 }
                 let outdated = self.map.wait(|map| (!self.is_registered(map)).then_some(()));
@@ -550,24 +554,25 @@ impl Controller {
         }
     }
 
-    /// Raises the cluster's protocol version when all nodes know a later one. Only the leader of `_cluster/0` does so.
-    async fn raise_protocol(self: Arc<Self>) -> Infallible {
-        loop {
-            let protocol = self.map.wait(|map| self.later_protocol(map)).await;
-            let leader = self.hosted.partition(PartitionId::CLUSTER).and_then(|cluster| cluster.info().leader);
-            if leader == Some(self.host.node) {
-                match self.propose(Event::ProtocolRaised(ProtocolRaised { protocol })).await {
-                    Ok(()) => tracing::info!(protocol, "protocol version raised: all nodes know it"),
-                    Err(error) => tracing::debug!(%error, "raising the protocol version failed, retrying"),
-                }
-            }
-            world::sleep(RETRY_PAUSE).await;
-        }
-    }
+    /// Lets a new cluster use the latest protocol version that its founders know: it has no earlier release to go back to.
+    ///
+    /// Only the node that leads `_cluster/0` when the last founder registers does so. A founder that starts much later is not that
+    /// leader, so it cannot finalize an upgrade by accident. If the leader fails just then, an operator has to finalize.
+    async fn choose_first_protocol(self: Arc<Self>) {
+        let founders = self.members.founders();
+        let known_by_all = |map: &Map| {
+            let are_registered = founders.iter().all(|node| map.registration(*node).is_some());
+            are_registered.then(|| map.common_protocol(founders.iter().copied()))
+        };
+        let protocol = self.map.wait(known_by_all).await;
 
-    /// The protocol version that all active members know, if it is later than the one in use.
-    fn later_protocol(&self, map: &Map) -> Option<u32> {
-        let known = map.common_protocol(self.members.active_in(map));
-        (known > map.protocol()).then_some(known)
+        let leads = self.hosted.partition(PartitionId::CLUSTER).is_some_and(|cluster| cluster.leader_term().is_some());
+        let is_later = protocol > self.map.get().protocol();
+        if leads
+            && is_later
+            && let Err(error) = self.propose(Event::ProtocolRaised(ProtocolRaised { protocol })).await
+        {
+            tracing::warn!(%error, protocol, "the new cluster may not use its latest protocol version until it is finalized");
+        }
     }
 }

@@ -39,7 +39,7 @@ pub struct Member {
     pub partitions: u32,
     /// Its build of each service, with the versions.
     pub builds: Vec<ServiceBuild>,
-    /// The latest protocol version that its build knows. [`Log::protocol`] rises only to the lowest one of all members.
+    /// The latest protocol version that its build knows. See [`Log::finalize_upgrade`].
     pub protocol: u32,
 }
 
@@ -318,7 +318,7 @@ impl Log {
     }
 
     /// Waits until this node has applied all earlier changes of the cluster map.
-    async fn refresh_members(&self) -> Result<(), LogError> {
+    pub(super) async fn refresh_members(&self) -> Result<(), LogError> {
         self.offsets(CLUSTER_TOPIC, 0, Consistency::Linearizable).await.map(drop)
     }
 }

@@ -34,6 +34,7 @@ use super::MemberList;
 use crate::{
     halt::Halt,
     id::{ClusterId, NodeId},
+    protocol,
     wal::{Identity, PeerIdentity, Wal},
 };
 use corduroy_proto::v1::{Handshake, Hello, Refusal, Refused};
@@ -42,13 +43,6 @@ use std::{
     io,
     sync::{Arc, Mutex},
 };
-
-/// The oldest version of the protocol between nodes that this build speaks. Raise it only when no supported build needs the old
-/// version: builds without a common version refuse each other, which prevents a rolling upgrade.
-pub(crate) const PROTOCOL: u32 = 19;
-/// The newest version. Raise it for every new kind or field of an entry or a snapshot, and for every change of how
-/// entries are applied. Write what is new only once `Log::protocol` has reached it.
-pub(crate) const PROTOCOL_MAX: u32 = 19;
 
 /// How many more frames a peer must confirm before that number is saved again. Saving it writes a frame, too, which the
 /// peer in turn remembers; with a small interval idle nodes would never stop writing.
@@ -133,8 +127,8 @@ impl PeerDirectory {
     pub(crate) fn handshake(&self) -> Handshake {
         let LocalIdentity { cluster, identity, run, joined } = &self.me;
         Handshake {
-            protocol: PROTOCOL,
-            protocol_max: PROTOCOL_MAX,
+            protocol: protocol::OLDEST,
+            protocol_max: protocol::LATEST,
             cluster_id: cluster.0.to_vec().into(),
             node: identity.node,
             incarnation: identity.incarnation.to_vec().into(),
@@ -283,12 +277,14 @@ pub(crate) fn refused(refusal: Refusal, detail: String) -> Refused {
 
 /// Refuses a caller that has no version of the protocol in common with this build.
 pub(crate) fn check_protocol(caller: &str, oldest: u32, newest: u32) -> Result<(), Refused> {
-    if oldest <= PROTOCOL_MAX && PROTOCOL <= newest {
+    if oldest <= protocol::LATEST && protocol::OLDEST <= newest {
         return Ok(());
     }
     let detail = format!(
-        "{caller} speaks protocol versions {oldest} to {newest}, and its peer {PROTOCOL} to {PROTOCOL_MAX}: upgrade \
-         through a build between them"
+        "{caller} speaks protocol versions {oldest} to {newest}, and its peer {} to {}: upgrade \
+         through a build between them",
+        protocol::OLDEST,
+        protocol::LATEST
     );
     Err(refused(Refusal::WrongProtocol, detail))
 }

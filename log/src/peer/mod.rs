@@ -36,7 +36,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use handshake::{PROTOCOL, PROTOCOL_MAX, PeerDirectory, refused};
+pub(crate) use handshake::{PeerDirectory, refused};
 pub(crate) use joining::{JoinFailure, answer_checks, ask_to_join, identify};
 pub(crate) use link::{PeerError, ReplicaRequestError, connect};
 pub(crate) use outbox::{Outbox, append_size};

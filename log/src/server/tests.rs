@@ -9,7 +9,8 @@ use crate::{
     connection_audit::{ConnectionAudit, WARNING_INTERVAL},
     id::ClusterId,
     limits::Limits,
-    peer::{PROTOCOL, PROTOCOL_MAX, connect},
+    peer::connect,
+    protocol,
     testing::Sim,
     timing::DiskTimeouts,
     wal::{Identity, Wal, WalOptions},
@@ -241,10 +242,10 @@ fn member_answers_a_join_check_and_admits_nobody_while_it_starts() {
                 other => panic!("expected a refusal, got {other:?}"),
             }
         };
-        assert_eq!(refusal(PROTOCOL, 1, &[5; 16]).await, pb::Refusal::Unavailable);
-        assert_eq!(refusal(PROTOCOL_MAX + 1, 1, &[5; 16]).await, pb::Refusal::WrongProtocol);
-        assert_eq!(refusal(PROTOCOL, 2, &[5; 16]).await, pb::Refusal::WrongCluster);
-        assert_eq!(refusal(PROTOCOL, 1, &[5; 15]).await, pb::Refusal::NotAdmitted);
+        assert_eq!(refusal(protocol::OLDEST, 1, &[5; 16]).await, pb::Refusal::Unavailable);
+        assert_eq!(refusal(protocol::LATEST + 1, 1, &[5; 16]).await, pb::Refusal::WrongProtocol);
+        assert_eq!(refusal(protocol::OLDEST, 2, &[5; 16]).await, pb::Refusal::WrongCluster);
+        assert_eq!(refusal(protocol::OLDEST, 1, &[5; 15]).await, pb::Refusal::NotAdmitted);
     });
 }
 

@@ -58,7 +58,7 @@ fn registered_incarnation_is_kept_but_address_may_change() {
     assert_eq!(map.nodes[&1].peer, "c:1");
 }
 
-const FIRST: u32 = versions::FIRST_PROTOCOL;
+const FIRST: u32 = crate::protocol::FIRST;
 
 fn knows(id: NodeId, protocol: u32) -> Event {
     Event::NodeRegistered(pb::NodeRegistered { id, protocol, ..Default::default() })

@@ -2,20 +2,20 @@
 //! service, which lists the builds (executables) that run it.
 //!
 //! ```text
-//!   each node registers what its build can read ──▶ the leader of `_cluster/0` raises the cluster's protocol to the
-//!   lowest of all nodes ──▶ nodes may write what is new in it, and a build that does not know it halts
+//!   each node registers what its build can read ──▶ an operator finalizes the upgrade, which raises the protocol
+//!   version ──▶ nodes may write what is new in it, and a build that does not know it halts
 //! ```
 use super::{Map, PartitionPlan};
-use crate::{deployment::ReplicaBuilds, id::NodeId};
+use crate::{deployment::ReplicaBuilds, error::LogError, id::NodeId, protocol};
 use corduroy_proto::v1::{NodeRegistered, ServiceBuild};
 use std::collections::BTreeMap;
 
-/// The protocol version that every cluster begins with. It must be equal in all builds, because maps depend on it.
-pub(super) const FIRST_PROTOCOL: u32 = 19;
-
 /// A build does not know the protocol version that the cluster uses.
 #[derive(Debug, thiserror::Error)]
-#[error("this cluster uses protocol version {used}, but this build knows only those up to {known}: run a newer build")]
+#[error(
+    "the cluster uses protocol version {used}, but this build knows only those up to {known}: run the release with which the cluster \
+     was created or last finalized, or a later one"
+)]
 pub(crate) struct OutdatedBuild {
     used: u32,
     known: u32,
@@ -24,13 +24,35 @@ pub(crate) struct OutdatedBuild {
 impl Map {
     /// The version of the entries and snapshots that nodes may write, and of the rules by which they apply entries.
     pub(crate) fn protocol(&self) -> u32 {
-        self.raised_protocol.max(FIRST_PROTOCOL)
+        self.raised_protocol.max(protocol::FIRST)
     }
 
     /// The latest protocol version that all of these nodes know, according to their registrations.
     pub(crate) fn common_protocol(&self, nodes: impl IntoIterator<Item = NodeId>) -> u32 {
         let of = |node| self.nodes.get(&node).map_or(0, |node| node.protocol);
-        nodes.into_iter().map(of).min().unwrap_or(0).max(FIRST_PROTOCOL)
+        nodes.into_iter().map(of).min().unwrap_or(0).max(protocol::FIRST)
+    }
+
+    /// The version to which finalizing raises the cluster. `None`: no member knows a later one than the cluster uses.
+    pub(crate) fn protocol_to_finalize(
+        &self,
+        members: &[NodeId],
+        unreachable: &[NodeId],
+    ) -> Result<Option<u32>, LogError> {
+        let known_by = |node: &NodeId| self.common_protocol([*node]);
+        let Some(latest) = members.iter().map(known_by).max().filter(|latest| *latest > self.protocol()) else {
+            return Ok(None);
+        };
+
+        let refuse = |why: String| Err(LogError::Invalid(format!("cannot finalize the upgrade: {why}")));
+        if let Some(node) = members.iter().find(|node| known_by(node) < latest) {
+            return refuse(format!("node {node} does not know protocol version {latest}. Upgrade all nodes first"));
+        }
+        // The map has the build with which a node last ran. One that is down may be getting the older build again.
+        if let Some(node) = members.iter().find(|node| unreachable.contains(node)) {
+            return refuse(format!("node {node} does not answer. Start it, replace it or remove it first"));
+        }
+        Ok(Some(latest))
     }
 
     /// Applies `ProtocolRaised`. A node with an older build may have registered since the proposal, so the version is limited to

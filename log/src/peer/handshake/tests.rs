@@ -7,8 +7,8 @@ fn me() -> LocalIdentity {
 
 fn handshake() -> Handshake {
     Handshake {
-        protocol: PROTOCOL,
-        protocol_max: PROTOCOL_MAX,
+        protocol: protocol::OLDEST,
+        protocol_max: protocol::LATEST,
         cluster_id: vec![1; 16].into(),
         node: 2,
         incarnation: vec![5; 16].into(),
@@ -92,7 +92,7 @@ fn unknown_peers_are_refused_with_specific_reason() {
     assert_eq!(refusal(Handshake { node: 4, ..handshake() }), Refusal::UnknownNode);
     assert_eq!(refusal(Handshake { node: 5, ..handshake() }), Refusal::Removed);
     assert_eq!(refusal(Handshake { node: 1, ..handshake() }), Refusal::UnknownNode, "another node uses this node's id");
-    assert_eq!(refusal(Handshake { protocol: PROTOCOL_MAX + 1, ..handshake() }), Refusal::WrongProtocol);
+    assert_eq!(refusal(Handshake { protocol: protocol::LATEST + 1, ..handshake() }), Refusal::WrongProtocol);
     assert_eq!(refusal(Handshake { incarnation: "short".into(), ..handshake() }), Refusal::WrongIncarnation);
     let other_cluster = Handshake { cluster_id: vec![2; 16].into(), ..handshake() };
     let other_cluster = check_identity(&me(), Membership::Member, &known, &other_cluster).unwrap_err();
@@ -106,6 +106,6 @@ fn unknown_peers_are_refused_with_specific_reason() {
 #[test]
 fn builds_need_one_protocol_version_in_common() {
     let accepts = |oldest, newest| check_protocol("node 2", oldest, newest).is_ok();
-    assert!(accepts(PROTOCOL_MAX, PROTOCOL_MAX + 5) && accepts(0, PROTOCOL));
-    assert!(!accepts(PROTOCOL_MAX + 1, PROTOCOL_MAX + 5) && !accepts(0, PROTOCOL - 1));
+    assert!(accepts(protocol::LATEST, protocol::LATEST + 5) && accepts(0, protocol::OLDEST));
+    assert!(!accepts(protocol::LATEST + 1, protocol::LATEST + 5) && !accepts(0, protocol::OLDEST - 1));
 }

@@ -6,8 +6,8 @@ use crate::{
     cluster::{HostedPartitions, Members},
     config::Config,
     id::ClusterId,
-    peer::{PROTOCOL, PROTOCOL_MAX, PeerDirectory, Peers},
-    raft,
+    peer::{PeerDirectory, Peers},
+    protocol, raft,
     server::{ServerContext, serve},
     timing::DiskTimeouts,
     vitals::{Budget, Processes, Vitals},
@@ -50,8 +50,8 @@ pub fn peer(data: &[u8]) {
         _ => (0, Handshake::default()),
     };
     let valid = to == 1
-        && welcome.protocol <= PROTOCOL_MAX
-        && welcome.protocol_max >= PROTOCOL
+        && welcome.protocol <= protocol::LATEST
+        && welcome.protocol_max >= protocol::OLDEST
         && welcome.cluster_id[..] == CLUSTER.0
         && [2, 3].contains(&welcome.node)
         && welcome.incarnation.len() == 16;
@@ -142,8 +142,8 @@ pub fn peer(data: &[u8]) {
 /// A valid handshake, one with a wrong field, or the question of a node that is not a member.
 fn first_message(input: &mut Unstructured<'_>) -> Body {
     let mut handshake = Handshake {
-        protocol: PROTOCOL,
-        protocol_max: PROTOCOL,
+        protocol: protocol::OLDEST,
+        protocol_max: protocol::OLDEST,
         cluster_id: CLUSTER.0.to_vec().into(),
         node: 2,
         incarnation: vec![5; 16].into(),
@@ -154,14 +154,14 @@ fn first_message(input: &mut Unstructured<'_>) -> Body {
     };
     let mut to = 1;
     match number(input, 12) {
-        0 => handshake.protocol = PROTOCOL - 1 + number(input, 4) as u32,
+        0 => handshake.protocol = protocol::OLDEST - 1 + number(input, 4) as u32,
         1 => handshake.cluster_id = blob(input, 40).into(),
         2 => handshake.node = number(input, 6) as u64,
         3 => handshake.incarnation = blob(input, 40).into(),
         4 => to = number(input, 6) as u64,
         5 => return Body::Hello(Hello { handshake: None, to, address: String::new() }),
         7 => {
-            let protocol = PROTOCOL - 1 + number(input, 4) as u32;
+            let protocol = protocol::OLDEST - 1 + number(input, 4) as u32;
             let node = NodeRegistered { incarnation: blob(input, 40).into(), ..NodeRegistered::default() };
             return Body::Join(JoinRequest {
                 protocol,

@@ -1,7 +1,6 @@
-//! Compares the bytes on disk with golden files. After the first release, they change only together
-//! with the format version.
+//! Compares the bytes on disk with golden files. These never change: another layout needs a new format version, and a new file.
 //!
-//! `CORDUROY_UPDATE_GOLDEN=1 cargo unit corduroy-log golden` rewrites them.
+//! `CORDUROY_UPDATE_GOLDEN=1 cargo unit corduroy-log golden` writes those that are missing.
 use super::*;
 use crate::wal::{
     Identity,
@@ -49,7 +48,7 @@ const KINDS: [Kind; 10] = [
 pub(super) fn golden(name: &str, actual: &str) {
     let path = format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"));
     #[allow(clippy::disallowed_methods, reason = "golden files belong to the source, not to a node")]
-    if std::env::var_os("CORDUROY_UPDATE_GOLDEN").is_some() {
+    if std::env::var_os("CORDUROY_UPDATE_GOLDEN").is_some() && std::fs::read(&path).is_err() {
         std::fs::write(&path, actual).expect("golden files can be written");
     }
     #[allow(clippy::disallowed_methods, reason = "golden files belong to the source, not to a node")]

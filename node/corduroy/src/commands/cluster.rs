@@ -1,11 +1,13 @@
-//! `corduroy cluster`: creates and rotates the key file that all nodes share, and resumes a cluster that was restored from a backup.
+//! `corduroy cluster`: creates and rotates the key file that all nodes share, finalizes an upgrade, and resumes a cluster that was
+//! restored from a backup.
 //!
 //! A restored cluster is *held* until it is resumed: services execute nothing, and retention deletes no records.
+use super::members::refusal;
 use crate::{
     cli::block_on,
     connect::AdminArgs,
     exit::Failure,
-    output::{Format, Output},
+    output::{Format, Output, confirm},
     records::rfc3339,
 };
 use corduroy_tls::{ClusterKey, KeyError};
@@ -13,7 +15,7 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
-/// Create and rotate the key file of a cluster, or resume a restored one.
+/// Manage the cluster key, finalize an upgrade, or resume a restored cluster.
 ///
 /// All nodes of a cluster have the same key file. With it they encrypt their connections, and prove to each other and to clients that they
 /// belong to the cluster. A person who can read the file can do everything in the cluster.
@@ -59,6 +61,19 @@ enum Command {
         /// Key file.
         file: PathBuf,
     },
+    /// End an upgrade: let the cluster use the formats of the new release.
+    ///
+    /// Until this command, nodes of a new release of Corduroy write only what the previous release can read, so you can go back. After it,
+    /// the previous release refuses the data and all later backups. All nodes must run the new release, and must answer. Take a backup first.
+    ///
+    /// JSON: {"previous","protocol"}: the protocol version before and after.
+    Finalize {
+        /// Do not ask.
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
     /// Let a restored cluster begin to work.
     ///
     /// A restored cluster is held: reads and appends work, but services execute no command, event, timer or effect, and no retention deletes
@@ -97,9 +112,32 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             print(&mut out, format, &key, &next)?;
         }
         Command::Authority { file } => out.line(load(file)?.authorities_pem().trim_end())?,
+        Command::Finalize { yes, admin } => return finalize(admin, *yes, format),
         Command::Resume { admin } => return resume(admin, format),
     }
     out.flush()
+}
+
+fn finalize(admin: &AdminArgs, is_confirmed: bool, format: Option<Format>) -> Result<(), Failure> {
+    block_on(admin.run(async |admin| {
+        let previous = admin.cluster().await?.protocol;
+        if !is_confirmed {
+            confirm("once an upgrade is finalized, no node can go back to the previous release")?;
+        }
+        let protocol = admin.finalize_upgrade().await.map_err(refusal)?;
+
+        let mut out = Output::new();
+        match format.unwrap_or(Format::Text) {
+            Format::Json => out.json(&json!({ "previous": previous, "protocol": protocol }))?,
+            Format::Text if protocol > previous => {
+                out.line(&format!("finalized: the cluster uses protocol version {protocol}"))?
+            }
+            Format::Text => out.line(&format!(
+                "nothing to finalize: the cluster uses protocol version {protocol}, and no node knows a later one"
+            ))?,
+        }
+        out.flush()
+    }))
 }
 
 fn resume(admin: &AdminArgs, format: Option<Format>) -> Result<(), Failure> {

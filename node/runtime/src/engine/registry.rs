@@ -416,7 +416,7 @@ impl Registry {
                 | service_call::What::Backlogs(_)
                 | service_call::What::Report(_),
             )
-            | None => unavailable("the call is empty".into()),
+            | None => unavailable("this build does not know this kind of call".into()),
         }
     }
 

@@ -157,6 +157,7 @@ async fn audit_log_has_outcomes_and_objects(cluster: &mut Cluster) {
         ("DeleteTopic c", refused.delete_topic("c").await.err()),
         ("RemoveNode 4", refused.remove_node(4).await.err()),
         ("KeepNode 5", refused.keep_node(5).await.err()),
+        ("FinalizeUpgrade", refused.finalize_upgrade().await.err()),
         ("ResumeCluster", refused.resume_cluster().await.err()),
         ("CreateAccess f", refused.create_access("f", &rules, None).await.err()),
         ("RenewAccess g", refused.renew_access("g", None, HOUR).await.err()),

@@ -24,7 +24,7 @@ fn golden_checkpoint() {
     }
     let path = format!("{}/tests/golden/checkpoint-v1.txt", env!("CARGO_MANIFEST_DIR"));
     #[allow(clippy::disallowed_methods, reason = "golden files belong to the source, not to a node")]
-    if std::env::var_os("CORDUROY_UPDATE_GOLDEN").is_some() {
+    if std::env::var_os("CORDUROY_UPDATE_GOLDEN").is_some() && std::fs::read(&path).is_err() {
         std::fs::write(&path, &actual).expect("golden files can be written");
     }
     #[allow(clippy::disallowed_methods, reason = "golden files belong to the source, not to a node")]

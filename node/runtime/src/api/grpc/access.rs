@@ -98,6 +98,7 @@ const METHODS: &[(&str, MethodAccess)] = &[
     ("corduroy.v1.Admin/RemoveNode", ADMIN),
     ("corduroy.v1.Admin/KeepNode", ADMIN),
     ("corduroy.v1.Admin/ResumeCluster", ADMIN),
+    ("corduroy.v1.Admin/FinalizeUpgrade", ADMIN),
     ("corduroy.v1.Admin/ReadReplica", ADMIN),
     ("corduroy.v1.Admin/CreateAccess", ADMIN),
     ("corduroy.v1.Admin/RenewAccess", ADMIN),

@@ -311,6 +311,16 @@ impl admin_server::Admin for AdminApi {
         Ok(Response::new(v1::ResumeClusterResponse { was_held }))
     }
 
+    async fn finalize_upgrade(
+        &self,
+        request: Request<v1::FinalizeUpgradeRequest>,
+    ) -> Result<Response<v1::FinalizeUpgradeResponse>, Status> {
+        let (caller, v1::FinalizeUpgradeRequest {}) = Caller::split(&self.shared, request)?;
+        caller.record("finalize upgrade".to_owned()).await?;
+        let protocol = self.log()?.finalize_upgrade().await.map_err(|error| self.status(&error))?;
+        Ok(Response::new(v1::FinalizeUpgradeResponse { protocol }))
+    }
+
     async fn read_replica(
         &self,
         request: Request<v1::ReadReplicaRequest>,
@@ -439,6 +449,7 @@ pub(crate) fn node_status(shared: &Shared) -> v1::NodeStatusResponse {
         clock: log.map(clock_status),
         views: log.map(|log| log.views().iter().map(wire_view).collect()).unwrap_or_default(),
         moves: log.map(|log| log.moves().into_iter().map(wire_move).collect()).unwrap_or_default(),
+        protocol: log.map_or(0, Log::protocol),
         pending_moves: log.map_or(0, |log| u32::try_from(log.pending_moves()).unwrap_or(u32::MAX)),
         waiting_services: log.map(|log| waiting_services(shared, log)).unwrap_or_default(),
     }

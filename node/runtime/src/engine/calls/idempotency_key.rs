@@ -62,6 +62,22 @@ pub fn derived_id(id: CommandId, part: &str) -> CommandId {
 mod tests {
     use super::*;
 
+    /// Logs store these ids, so they never change. They were computed with the Python packages `blake3` and `xxhash`.
+    #[test]
+    fn ids_match_their_test_vectors() {
+        let v7 = "01890a5d-ac96-774b-bcce-b302099a8057";
+        for (id, expected) in [
+            (id_of_key("", "order", v7), v7),
+            (id_of_key("", "order", "mine"), "c64660fa-143c-8dbb-896b-c12284e4d434"),
+            (id_of_key("ada", "order", "mine"), "087683cd-dbc0-80ab-ac80-6f017af2855e"),
+            (id_of_key("ada", "order", v7), "01890a5d-ac96-8a74-9571-b6ad2e06dd26"),
+            (derived_id(id_of_key("", "order", v7), "step pay"), "6ed8838d-aebe-827a-b36c-9742d4d254c6"),
+        ] {
+            assert_eq!(Uuid::from_bytes(id.0).to_string(), expected);
+        }
+        assert_eq!(hash_of_key("mine"), 0x6bce_ea5f_3c7f_e0a6);
+    }
+
     #[test]
     fn same_key_of_another_principal_or_service_has_another_id() {
         let v7 = "01890a5d-ac96-774b-bcce-b302099a8057";

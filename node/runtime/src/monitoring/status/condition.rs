@@ -1,7 +1,8 @@
 //! The one list of all that can be wrong with a cluster.
 //!
 //! To add a condition: declare it here, detect it in `problems.rs` or `warnings.rs`, and give it a rule in
-//! `deploy/monitoring/alerts.yaml`. The tests fail until it has its rule, and until `tests/processes/tests/conditions` causes it.
+//! `deploy/monitoring/alerts.yaml` and a section in `docs/operate/alerts.md`. The tests fail until it has both, and until
+//! `tests/processes/tests/conditions` causes it.
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -161,6 +162,8 @@ conditions! {
     MissingReplicas "missing-replicas" Warning Nodes;
     /// Only a minority of the nodes of a service has its new build.
     UnfinishedUpdate "unfinished-update" Warning Nodes;
+    /// A node knows a later protocol version than the cluster uses.
+    UpgradeNotFinalized "upgrade-not-finalized" Warning Nodes;
     /// An operator has paused a service.
     ServicePaused "service-paused" Warning Services;
     /// A rule has hung, or has ended a node.

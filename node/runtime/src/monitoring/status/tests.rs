@@ -125,6 +125,12 @@ impl Reports {
             Condition::PartitionsMove => all.statuses.iter_mut().for_each(|status| status.pending_moves = 2),
             Condition::MissingReplicas => state.unplaced_replicas = 1,
             Condition::UnfinishedUpdate => seen.waiting_builds.push(service),
+            Condition::UpgradeNotFinalized => {
+                for status in &mut all.statuses {
+                    status.protocol = 1;
+                    status.nodes[0].protocol = 2;
+                }
+            }
             Condition::ServicePaused => seen.paused_services.push(service),
             Condition::StuckRule => seen.stuck_threads = 1,
             Condition::DeadLetters => seen.backlogs.push(v1::ServiceBacklog { dead_letters: 3, ..backlog }),

@@ -83,6 +83,7 @@ impl ClusterReport {
         found.extend(seen.nodes.iter().flat_map(|leader| self.stalled_replicas(leader)));
 
         found.extend(seen.waiting_builds.iter().map(|(node, services)| report_unfinished_update(*node, services)));
+        found.extend(self.pending_upgrade());
         found.extend(seen.paused_services.iter().map(String::as_str).map(report_pause));
         found.extend(seen.backlogs.iter().flat_map(|backlog| report_backlog(backlog, seen.waits(&backlog.service))));
         found.extend(seen.paused_consumers());
@@ -123,6 +124,21 @@ impl ClusterReport {
             found.push(finding(format!("{}/{} waits: {reason}", moving.topic, moving.partition)));
         }
         found
+    }
+
+    fn pending_upgrade(&self) -> Option<Finding> {
+        let latest = self.cluster.pending_protocol()?;
+        let older = self.cluster.nodes.iter().filter(|node| node.replaced_by.is_none() && node.protocol < latest);
+        let older = Vec::from_iter(older.map(|node| format!("node {}", node.id))).join(", ");
+
+        let text = format!("the upgrade from protocol version {} to {latest} is not finalized", self.cluster.protocol);
+        let advice = match older.is_empty() {
+            true => {
+                "when you no longer need a way back to the earlier release, run `corduroy cluster finalize`".to_owned()
+            }
+            false => format!("upgrade {older}, or take the other nodes back"),
+        };
+        Some(Finding::new(Condition::UpgradeNotFinalized, text, &advice))
     }
 
     /// Leaves out the replicas of nodes that are down: those have a finding already.
@@ -361,7 +377,7 @@ fn report_resources(state: &NodeState) -> Vec<Finding> {
     let is_near = |usage: &ResourceUsage| usage.used as f64 >= NEAR_PROCESS_LIMIT * usage.limit as f64;
     if let Some(ResourceUsage { used, limit }) = state.open_files.filter(is_near) {
         let text = format!("node {node} has {used} open files, and its limit is {limit}");
-        let advice = "a node halts if it cannot open a file of its log. Raise `ulimit -n`, and restart it";
+        let advice = "a node halts if it cannot open a file of its log. Raise `ulimit -n` (systemd: LimitNOFILE), and restart it";
         found.push(Finding::new(Condition::FileLimit, text, advice));
     }
     if let Some(ResourceUsage { used, limit }) = state.inodes.filter(is_near) {

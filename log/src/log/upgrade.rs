@@ -1,0 +1,37 @@
+//! The [protocol version](crate::protocol) of the cluster, and how an operator raises it.
+use super::Log;
+use crate::{error::LogError, id::NodeId};
+use corduroy_proto::v1::{ProtocolRaised, cluster_event::Event};
+
+impl Log {
+    /// The protocol version that the cluster uses: the version of all formats that its nodes write. A new cluster uses the latest one
+    /// that its nodes know. After that, only [`Log::finalize_upgrade`] raises it, and nothing lowers it.
+    pub fn protocol(&self) -> u32 {
+        self.inner.map.get().protocol()
+    }
+
+    /// Raises the [protocol version](Log::protocol) to the latest one that the nodes know, and returns it. Call this when all nodes
+    /// run a new release of Corduroy. **No node can go back afterwards**: the earlier release halts with
+    /// [`Halt::UnknownEntry`](crate::Halt::UnknownEntry). Works on any node, and has no further effect if it is repeated.
+    ///
+    /// # Errors
+    /// [`LogError::Invalid`] if a member runs an older release or does not answer; [`LogError::Unavailable`];
+    /// [`LogError::UnknownOutcome`].
+    pub async fn finalize_upgrade(&self) -> Result<u32, LogError> {
+        self.refresh_members().await?;
+        let controller = self.controller();
+        let members = controller.members.active();
+        let unreachable: Vec<NodeId> = self.disconnected_peers().into_keys().collect();
+        let next = controller.map.get().protocol_to_finalize(&members, &unreachable)?;
+        let Some(protocol) = next else { return Ok(self.protocol()) };
+
+        self.change_map(Event::ProtocolRaised(ProtocolRaised { protocol })).await?;
+        if self.protocol() < protocol {
+            let why = "a node has just gone back to an older release, so the upgrade was not finalized";
+            return Err(LogError::Invalid(why.into()));
+        }
+
+        tracing::info!(protocol, "the upgrade is finalized");
+        Ok(protocol)
+    }
+}
