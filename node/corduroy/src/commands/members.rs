@@ -1,4 +1,6 @@
 //! `corduroy members`: shows the nodes of the cluster and the partitions that move, and removes nodes.
+mod removal;
+
 use crate::{
     cli::block_on,
     connect::AdminArgs,
@@ -24,13 +26,13 @@ use std::{
 #[command(after_help = "\
 Examples:
   corduroy members
-  corduroy members remove 2
-  corduroy status --wait                     wait until no partition moves
+  corduroy members remove 2                  ends when the machine of node 2 can be shut down
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
 \"disk\":{\"space\",\"freeBytes\",\"totalBytes\"},\"leads\",\"zone\",\"votes\",\"services\",\"version\",\"builds\":[{\"service\",\"stateVersion\",\"eventFormat\"}],\"protocol\"}], \
-\"pendingMoves\", \"moves\":[{\"topic\",\"partition\",\"from\",\"to\",\"copied\",\"entries\",\"sinceMillis\",\"waitsFor\"}]}. \
+\"protocol\", \"pendingMoves\", \"moves\":[{\"topic\",\"partition\",\"from\",\"to\",\"copied\",\"entries\",\"sinceMillis\",\"waitsFor\"}]}. \
 pid, replacedBy, disk and waitsFor may be null. state is active, leaving or replaced. votes says whether the node votes on the cluster map. \
+The protocol of a node is the latest version that it knows, that of the cluster is the one in use. \
 from and to are the old and the new replicas. \
 copied counts the entries that the slowest new replica has.")]
 pub(super) struct Args {
@@ -43,6 +45,11 @@ pub(super) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Move the partitions of a node to other nodes, and then remove it.
+    ///
+    /// Waits until the node has left: then other nodes have all of its data, it has stopped, and its machine can be shut down. The removal
+    /// goes on if you interrupt this command. Repeat the command to wait again, or cancel the removal with `corduroy members keep`.
+    ///
+    /// JSON: {"node","partitions","hasLeft"}.
     Remove {
         /// Id of the node.
         id: u64,
@@ -53,6 +60,12 @@ enum Command {
         /// Do not ask before --force.
         #[arg(long)]
         yes: bool,
+        /// Wait at most for this time, and then exit with 1. Default: no limit.
+        #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+        wait: Option<Duration>,
+        /// Only begin the removal.
+        #[arg(long, conflicts_with = "wait")]
+        no_wait: bool,
     },
     /// Keep a node that is being removed. Partitions that have moved do not return.
     Keep {
@@ -73,7 +86,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                     Format::Text => out.line(&to_text(&cluster))?,
                 }
             }
-            Some(Command::Remove { id, force, yes }) => {
+            Some(Command::Remove { id, force, yes, wait, no_wait }) => {
                 if force && !yes {
                     confirm(&consequence_of_force(&admin.cluster().await?, id))?;
                 }
@@ -83,8 +96,11 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 };
 
                 forced.iter().for_each(|partition| eprintln!("warning: {partition}"));
+                if !no_wait {removal::wait(&admin, id, wait).await?;}
+
                 match format {
-                    Format::Json => out.json(&json!({ "removing": id, "partitions": partitions }))?,
+                    Format::Json => out.json(&json!({ "node": id, "partitions": partitions, "hasLeft": !no_wait }))?,
+                    Format::Text if !no_wait => out.line(&format!("node {id} has left the cluster: its machine can be shut down"))?,
                     Format::Text => out.hint(&format!(
                         "node {id} is being emptied: {}. Show the progress: `corduroy members`. Cancel: `corduroy members \
                          keep {id}`",
@@ -125,6 +141,7 @@ pub(super) fn refusal(error: Error) -> Failure {
 fn to_json(cluster: &ClusterStatus) -> Value {
     json!({
         "nodes": cluster.nodes.iter().map(|node| member_json(cluster, node)).collect::<Vec<_>>(),
+        "protocol": cluster.protocol,
         "pendingMoves": cluster.pending_moves,
         "moves": cluster.moves.iter().map(Move::from).collect::<Vec<_>>(),
     })
@@ -193,7 +210,9 @@ fn describe_upgrade(cluster: &ClusterStatus) -> Option<String> {
         let what = format!("{service}: event format");
         lines.extend(describe_wait(&nodes, &what, |node| build_of(node, service).event_format));
     }
-    lines.extend(describe_wait(&nodes, "protocol version", |node| node.protocol));
+    let unfinalized =
+        cluster.pending_protocol().map(|latest| format!("protocol version {latest} waits for `cluster finalize`"));
+    lines.extend(describe_wait(&nodes, "protocol version", |node| node.protocol).or(unfinalized));
 
     (!lines.is_empty()).then(|| lines.join("\n"))
 }

@@ -1,7 +1,7 @@
 //! A cluster grows and shrinks. `cargo test` replaces one founder here, and both in virtual time.
 use super::{command, wait_settled};
-use crate::harness::{AssertExit as _, AssertNode as _, Cluster, Run, TEST_TIMEOUT, TOPIC};
-use corduroy_client::Admin;
+use crate::harness::{AssertExit as _, AssertNode as _, CORDUROY, Cluster, Run, TEST_TIMEOUT, TOPIC};
+use corduroy_client::{Admin, NewRecord};
 use corduroy_log::testing::rounds;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ async fn nodes_join_and_founders_leave_without_loss() {
 
     // The founders leave: one of them leads the cluster map, and they lead most partitions.
     for id in 1..=replaced {
-        let removing = command(&run.cluster, 0, &["members", "remove", &id.to_string()]);
+        let removing = command(&run.cluster, 0, &["members", "remove", &id.to_string(), "--no-wait"]);
         assert!(removing.contains(&format!("node {id} is being emptied")), "{removing}");
         if id == 1 {
             let refused = command(&run.cluster, 1, &["members", "remove", "2"]);
@@ -53,6 +53,24 @@ async fn nodes_join_and_founders_leave_without_loss() {
     of_first.list_topics().await.expect("a client outlives the only node that it was given");
     assert_removed_node_is_harmless(&mut run, 1).await;
     run.check().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removal_ends_only_when_the_disk_of_the_node_is_not_needed() {
+    let mut cluster = Cluster::of_program(CORDUROY, &[None], "");
+    cluster.start_all();
+    cluster.admin().create_topic(TOPIC, 1, Some(1)).await.unwrap();
+    cluster.client().await.append(TOPIC, Some(0), vec![NewRecord::new("the only copy")]).await.unwrap();
+    cluster.join();
+
+    // The command knows only the node that leaves.
+    let removal = cluster.run(&format!("members remove 1 --admin {}", cluster.nodes[0].admin()));
+    cluster.node(1).start_kill();
+    assert!(removal.status.success() && removal.stdout.starts_with(b"node 1 has left"), "{removal:?}");
+
+    let read = cluster.run(&format!("read {TOPIC}"));
+    assert!(String::from_utf8_lossy(&read.stdout).contains("the only copy"), "{read:?}");
+    cluster.admin().create_topic("later", 1, None).await.expect("the cluster map needs no vote of node 1");
 }
 
 /// Starts a removed node again. It must end at once, and no leader may change because of it.

@@ -25,7 +25,7 @@ fn up_starts_new_nodes_and_resumes_all_but_those_that_left() {
     let members = || up.json(&["members", "--format", "json", "--credentials", &credentials]);
     assert_eq!(members()["nodes"][1]["state"], "active");
     let removing = up.json(&["members", "remove", "2", "--format", "json", "--credentials", &credentials]);
-    assert_eq!(removing["removing"], 2);
+    assert!(removing["node"] == 2 && removing["hasLeft"] == true, "{removing}");
     wait_until("node 2 to leave", || match up.errors() {
         errors if errors.contains("node 2 has left the cluster") => Ok(()),
         errors => Err(errors),
