@@ -1,39 +1,60 @@
-//! F50: a rolling upgrade under load, as `docs/operate/operations.md` describes it, and the way back.
+//! F50: upgrades of Corduroy itself, as `docs/operate/upgrades.md` describes them. `tests/formats/README.md` explains these tests.
 //!
-//! `CORDUROY_PREVIOUS_BUILD` names the program to begin with. `.ci/nightly` builds one from an earlier commit. Without
-//! it, this tests a rolling restart.
-use crate::{
-    harness::{AssertExit as _, AssertNode as _, CORDUROY, Cluster, Run},
-    members::command,
-};
-use corduroy_tests::checker::Progress;
-use std::path::PathBuf;
+//! - `sample`: fills a cluster with data of every kind, and checks it later.
+//! - `corpus`: this build opens the data and the backup of each release.
+//! - `rolling`: two builds run together, forward and back.
+mod sample;
 
-/// Stops a node, starts a build on its data, and waits until the cluster is ready.
-async fn restart(run: &mut Run, id: u64, build: PathBuf) {
-    run.begin_fault(&format!("node {id} is restarted with {build:?}"), Progress::Throughout);
-    let node = run.cluster.node(id);
-    node.terminate();
-    node.wait().assert(0, &[]);
-    run.faults.mark_fired();
-    run.wait_for_progress().await;
-    run.cluster.node(id).program = Some(build);
-    run.cluster.node(id).start();
-    command(&run.cluster, 0, &["status", "--wait", "2m"]);
-    run.end_fault();
-    run.wait_for_progress().await;
+mod corpus;
+
+mod rolling;
+
+use crate::harness::{AssertExit as _, AssertNode as _, CORDUROY, Cluster};
+use corduroy_log::LATEST_PROTOCOL;
+use corduroy_runtime::Node;
+
+/// Runs a command with the program of node 1, and asserts its exit code. Returns its output and its messages.
+#[track_caller]
+fn run(cluster: &Cluster, code: i32, arguments: &str) -> String {
+    let output = cluster.run(arguments);
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{arguments}: {text}\n{}", cluster.logs());
+    text
+}
+
+/// Replaces a node without services by one in this process, which claims to know the next protocol version.
+pub async fn claim_next_version(cluster: &mut Cluster, id: u64) -> Node {
+    cluster.node(id).kill();
+    let mut config = cluster.config_of(id).unwrap();
+    config.log.protocol += 1;
+
+    let node = Node::builder().config(config).start().await.unwrap();
+    let is_registered = async || match node.log().members().into_iter().find(|member| member.address.id == id) {
+        Some(member) if member.protocol > LATEST_PROTOCOL => Ok(()),
+        member => Err(format!("{member:?}")),
+    };
+    cluster.wait_until("the registration of the new build", is_registered).await;
+    node
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rolling_upgrade_under_load_loses_nothing() {
-    let previous = std::env::var_os("CORDUROY_PREVIOUS_BUILD").map_or(CORDUROY.into(), PathBuf::from);
-    let mut cluster = Cluster::configured();
-    cluster.nodes.iter_mut().for_each(|node| node.program = Some(previous.clone()));
-    let mut run = Run::start(cluster, 2).await;
-    restart(&mut run, 1, CORDUROY.into()).await;
-    restart(&mut run, 1, previous).await;
-    for id in 1..=3 {
-        restart(&mut run, id, CORDUROY.into()).await;
-    }
-    run.check().await;
+async fn earlier_build_refuses_data_and_backups_only_after_finalize() {
+    let mut cluster = Cluster::of_program(CORDUROY, &[None], "");
+    cluster.start_all();
+    assert!(run(&cluster, 0, "cluster finalize --yes").starts_with("nothing to finalize"));
+
+    let upgraded = claim_next_version(&mut cluster, 1).await;
+    assert!(run(&cluster, 0, "status --wait 1m").contains("cluster finalize"));
+    assert!(run(&cluster, 1, "cluster finalize").contains("--yes"));
+    run(&cluster, 0, "backup before");
+    assert!(run(&cluster, 0, "cluster finalize --yes").starts_with("finalized"));
+    assert!(!run(&cluster, 0, "status --wait 1m").contains("finalize"));
+    run(&cluster, 0, "backup after");
+    upgraded.shutdown().await;
+
+    let refusal = format!("uses protocol version {}", LATEST_PROTOCOL + 1);
+    cluster.node(1).start();
+    cluster.node(1).wait().assert(74, &[&refusal]);
+    assert!(run(&cluster, 1, "restore after --data refused --insecure-dev").contains(&refusal));
+    run(&cluster, 0, "restore before --data restored --insecure-dev");
 }

@@ -159,7 +159,7 @@ async fn removal_of_a_node_moves_its_partitions() {
 
     // The only node that can take the replica cannot store it, so the move lasts.
     let _tracer = Tracer::attach(successor, HANGING_WRITES, cluster.dir());
-    let removal = cluster.run("members remove 3");
+    let removal = cluster.run("members remove 3 --no-wait");
     assert!(removal.status.success(), "{removal:?}");
     partitions_move.appears(&cluster, "node 3 is being emptied").await;
 }
@@ -221,4 +221,14 @@ async fn log_time_stays_ahead_after_all_clocks_are_set_back() {
     cluster.nodes.iter_mut().for_each(|node| node.environment.clear());
     cluster.start_all();
     time_ahead.appears(&cluster, " min ahead of the clocks").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in .ci/nightly"]
+async fn node_with_a_later_protocol_version_begins_an_upgrade() {
+    let mut cluster = Cluster::start();
+    let not_finalized = expect(&cluster, Condition::UpgradeNotFinalized).await;
+
+    let _node = crate::upgrade::claim_next_version(&mut cluster, 3).await;
+    not_finalized.appears(&cluster, "is not finalized").await;
 }
