@@ -2,18 +2,9 @@
 use clap::Parser;
 use corduroy_tests::{
     driver::Bug,
-    mutations::{Catch, Catcher, Patch, Row, Simulator, Tree, table, write_between_markers},
+    mutations::{Catcher, Patch, Row, Simulator, Tree, table, write_between_markers},
 };
-use std::{
-    fs, io,
-    path::PathBuf,
-    process::ExitCode,
-    sync::{
-        Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
-    thread,
-};
+use std::{fs, io, iter, num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Mutex, thread};
 
 /// Seeds that each simulator must pass while no bug is on.
 const CLEAN_SEEDS: u64 = 5;
@@ -21,7 +12,7 @@ const CLEAN_SEEDS: u64 = 5;
 /// Plant known bugs, and check that each is caught
 ///
 /// Applies all patches of tests/mutations to a scratch copy under target/mutations, and builds it once. Then runs the
-/// simulator or the test that must notice a bug, with only that bug turned on. Bugs of the simulated disks are switches
+/// simulators and tests that must notice a bug, with only that bug turned on. Bugs of the simulated disks are switches
 /// and need no patch. Prints a Markdown table. Fails if a bug is not caught from every start, or if a patch no longer
 /// applies.
 #[derive(Parser)]
@@ -31,6 +22,12 @@ struct Options {
     /// Only check that all patches apply; build and run nothing
     #[arg(long)]
     check: bool,
+    /// Run only the catchers that are tests
+    #[arg(long)]
+    only_tests: bool,
+    /// Catchers to run at a time; default: the number of cores
+    #[arg(long)]
+    jobs: Option<NonZeroUsize>,
     /// Searches for each bug, each from another first seed. The table shows the median
     #[arg(long, default_value_t = 5)]
     starts: u64,
@@ -60,29 +57,37 @@ fn main() -> ExitCode {
 fn run(options: &Options) -> io::Result<bool> {
     let root = fs::canonicalize(&options.root)?;
     let patches = Patch::all(&root.join("tests/mutations"))?;
-    let mut bugs = all_bugs(&patches);
-    let planted: Vec<String> = bugs.iter().map(|bug| bug.id.clone()).collect();
-    if let Some(unknown) = options.bugs.iter().find(|bug| !planted.contains(bug)) {
-        return Err(io::Error::other(format!("unknown planted bug {unknown}: use one of {}", planted.join(" "))));
+    let planted = all_bugs(&patches);
+    if let Some(unknown) = options.bugs.iter().find(|id| planted.iter().all(|bug| bug.id != **id)) {
+        return Err(io::Error::other(format!("unknown planted bug {unknown}: see tests/mutations")));
     }
-    let tree = Tree::planted(&root, &patches)?;
+    let mut tree = Tree::planted(&root, &patches)?;
     if options.check {
         println!("all {} patches apply", patches.len());
         return Ok(true);
     }
+
+    let mut bugs = planted.clone();
     bugs.retain(|bug| options.bugs.is_empty() || options.bugs.contains(&bug.id));
-    prepare(&tree, &bugs)?;
-    let mut rows = search(&tree, options, &bugs)?;
-    rows.sort_by(|a, b| a.id.cmp(&b.id));
+    bugs.retain(|bug| !options.only_tests || matches!(bug.catcher, Catcher::Test(_)));
+    let catchers = catchers_of(&bugs);
+    eprintln!("building a copy with all planted bugs");
+    tree.build(&catchers)?;
+
+    // A catcher that fails without a bug proves nothing, so its bugs get no result.
+    let broken = in_parallel(options, &catchers, |catcher| (!passes(&tree, catcher)).then(|| catcher.clone()));
+    bugs.retain(|bug| !broken.contains(&bug.catcher));
+    let rows = in_parallel(options, &bugs, |bug| Some(search(&tree, options, bug)));
+
     println!("\n{}", table(&rows));
     if let Some(page) = &options.write {
         let new = write_between_markers(&fs::read_to_string(page)?, &rows, &planted).map_err(io::Error::other)?;
         fs::write(page, new)?;
     }
-    Ok(rows.iter().all(Row::is_caught))
+    Ok(broken.is_empty() && rows.iter().all(Row::is_caught))
 }
 
-/// All planted bugs, without results.
+/// A row without results for each catcher of each planted bug.
 fn all_bugs(patches: &[Patch]) -> Vec<Row> {
     let switched = Bug::ALL.into_iter().map(|bug| Row {
         id: format!("{bug:?}"),
@@ -91,54 +96,67 @@ fn all_bugs(patches: &[Patch]) -> Vec<Row> {
         catcher: Catcher::Simulator(Simulator::Wal),
         catches: Vec::new(),
     });
-    let patched = patches.iter().map(|patch| Row {
-        id: patch.id.clone(),
-        title: patch.title.clone(),
-        planted_as: "patch",
-        catcher: patch.catcher.clone(),
-        catches: Vec::new(),
-    });
-    switched.chain(patched).collect()
+    let mut rows = Vec::from_iter(switched);
+    for patch in patches {
+        rows.extend(patch.catchers.iter().map(|catcher| Row {
+            id: patch.id.clone(),
+            title: patch.title.clone(),
+            planted_as: "patch",
+            catcher: catcher.clone(),
+            catches: Vec::new(),
+        }));
+    }
+    rows.sort_by_key(Row::number);
+    rows
 }
 
-/// Builds the catchers of these bugs, and checks that they notice nothing while all bugs are off.
-fn prepare(tree: &Tree, bugs: &[Row]) -> io::Result<()> {
-    let mut catchers: Vec<Catcher> = Vec::new();
+/// Each catcher of these bugs, once.
+fn catchers_of(bugs: &[Row]) -> Vec<Catcher> {
+    let mut catchers = Vec::new();
     for bug in bugs {
         if !catchers.contains(&bug.catcher) {
             catchers.push(bug.catcher.clone());
         }
     }
-    eprintln!("building a copy with all planted bugs");
-    tree.build(&catchers)?;
-    for catcher in &catchers {
-        if let Some(Catch { violation, .. }) = tree.run(catcher, None, 1, CLEAN_SEEDS)? {
-            return Err(io::Error::other(format!("{catcher} fails although all planted bugs are off: {violation}")));
-        }
-    }
-    Ok(())
+    catchers
 }
 
-/// Runs the catcher of each bug from every start. As many bugs at a time as there are cores.
-fn search(tree: &Tree, options: &Options, bugs: &[Row]) -> io::Result<Vec<Row>> {
-    let next = AtomicUsize::new(0);
-    let rows = Mutex::new(Vec::new());
-    let work = || -> io::Result<()> {
-        while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let catch = |start: u64| tree.run(&bug.catcher, Some(&bug.id), 1 + start * 1_000_000, options.seeds);
-            let starts = if let Catcher::Test(_) = bug.catcher { 1 } else { options.starts };
-            let catches = (0..starts).map(catch).collect::<io::Result<Vec<_>>>()?;
-            let row = Row { catches, ..bug.clone() };
-            let verdict = row.median_seeds().map_or("NOT CAUGHT".into(), |seeds| format!("caught after {seeds} seeds"));
-            eprintln!("{}: {verdict}: {}", row.id, row.title);
-            rows.lock().expect("no thread panics while it holds the lock").push(row);
-        }
-        Ok(())
+/// Whether a catcher notices nothing while all bugs are off.
+fn passes(tree: &Tree, catcher: &Catcher) -> bool {
+    let failure = match tree.run(catcher, None, 1, CLEAN_SEEDS) {
+        Ok(None) => return true,
+        Ok(Some(catch)) => catch.violation,
+        Err(error) => error.to_string(),
     };
-    let cores = thread::available_parallelism().map_or(1, |cores| cores.get());
+    eprintln!("error: {catcher} fails although all planted bugs are off: {failure}");
+    false
+}
+
+/// Runs the catcher of a bug from every start. A run that does not end properly has caught nothing.
+fn search(tree: &Tree, options: &Options, bug: &Row) -> Row {
+    let Row { id, title, catcher, .. } = bug;
+    let catch = |start: u64| {
+        let result = tree.run(catcher, Some(id), 1 + start * 1_000_000, options.seeds);
+        result.inspect_err(|error| eprintln!("error: {id}: {catcher}: {error}")).unwrap_or_default()
+    };
+    let starts = if let Catcher::Test(_) = catcher { 1 } else { options.starts };
+    let row = Row { catches: (0..starts).map(catch).collect(), ..bug.clone() };
+
+    eprintln!("{id}: {} by {catcher}: {title}", if row.is_caught() { "caught" } else { "NOT CAUGHT" });
+    row
+}
+
+/// Like `filter_map`, on as many threads as there are jobs. The results have the order of the items.
+fn in_parallel<T: Sync, R: Send>(options: &Options, items: &[T], work: impl Fn(&T) -> Option<R> + Sync) -> Vec<R> {
+    let mut results = Vec::from_iter(items.iter().map(|_| None));
+    let queue = Mutex::new(items.iter().zip(&mut results));
+    let next = || queue.lock().expect("no thread panics while it holds the lock").next();
+
+    let jobs = options.jobs.or(thread::available_parallelism().ok()).map_or(1, NonZeroUsize::get);
     thread::scope(|scope| {
-        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
-        threads.into_iter().try_for_each(|thread| thread.join().expect("a search does not panic"))
-    })?;
-    Ok(rows.into_inner().expect("no thread panics while it holds the lock"))
+        for _ in 0..jobs {
+            scope.spawn(|| iter::from_fn(next).for_each(|(item, result)| *result = work(item)));
+        }
+    });
+    results.into_iter().flatten().collect()
 }

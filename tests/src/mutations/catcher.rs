@@ -1,12 +1,12 @@
 //! The simulator or test that must notice a planted bug.
 use std::fmt;
 
-/// A simulator, or a test for bugs that no simulator can notice.
+/// A simulator or a test.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Catcher {
     /// A program that runs seeds.
     Simulator(Simulator),
-    /// The tests with this text in their names.
+    /// The test function with this name, in any package.
     Test(String),
 }
 
@@ -112,19 +112,6 @@ impl Catch {
             .map(Some)
             .ok_or_else(|| format!("the simulator did not end with `caught: ` or `clean: `, but with {last:?}"))
     }
-
-    /// Parses the output of tests, and returns the first failure.
-    ///
-    /// # Errors
-    /// If no test was run.
-    pub fn of_tests(output: &str) -> Result<Option<Catch>, String> {
-        let results = || output.lines().filter_map(|line| line.strip_prefix("test ")?.split_once(" ... "));
-        if results().next().is_none() {
-            return Err("no test was run".into());
-        }
-        let failed = results().find(|(_, result)| result.starts_with("FAILED"));
-        Ok(failed.map(|(name, _)| Catch { seed: 0, seeds: 1, violation: format!("{name} fails") }))
-    }
 }
 
 #[cfg(test)]
@@ -136,11 +123,6 @@ mod tests {
         let caught = Catch::parse("seed 16: fine\ncaught: seed 17 after 4 seeds: entry 3: gone\n\n").expect("a catch");
         assert_eq!(caught, Some(Catch { seed: 17, seeds: 4, violation: "entry 3: gone".into() }));
         assert_eq!(Catch::parse("clean: 1000 seeds, 900 per minute\n").expect("clean"), None);
-        let tests = "test a::b ... ok\ntest a::c ... FAILED\ntest result: FAILED. 1 passed; 1 failed;\n";
-        let caught = Catch::of_tests(tests).expect("tests were run").expect("one has failed");
-        assert_eq!(caught.violation, "a::c fails");
-        assert_eq!(Catch::of_tests("test a::b ... ok\n").expect("one was run"), None);
-        assert!(Catch::of_tests("running 0 tests\n").is_err(), "no test was run");
         assert!(Catch::parse("").is_err(), "silence is not success");
         assert!(Catch::parse("error: unexpected argument\n").is_err());
     }

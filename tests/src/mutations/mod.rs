@@ -1,5 +1,5 @@
 //! Planted bugs. A simulator that finds nothing may be blind, so the product is broken on purpose, and a simulator must
-//! notice.
+//! notice. The same holds for the tests of `docs/use/guarantees.md`.
 //!
 //! A planted bug is a *patch* in `tests/mutations`, or a *switch* of the simulated world, such as a disk that lies
 //! about syncs. The product has no code for any of them. A scratch copy of the repository gets all patches, and is built
@@ -11,10 +11,11 @@
 //!   driver::Bug ────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! A patch that no longer applies is an error, because it tests nothing.
+//! A patch that no longer applies is an error, because it tests nothing. So is the name of a test that does not exist.
 mod catcher;
 mod patch;
 mod report;
+mod test_programs;
 mod tree;
 
 pub use catcher::{Catch, Catcher, Simulator};

@@ -17,8 +17,8 @@ use std::{
 /// @@ -276,6 +276,9 @@
 /// +        if header.crc == 0 && std::env::var_os("M11").is_some() {
 /// ```
-/// A bug that no simulator can notice names a test: `# Caught by: test NAME`. A patch that changes a dependency names it,
-/// as in `# Package: quorum-set`. Paths that begin with that name are files of the dependency.
+/// Each catcher has a line of its own, and a test is named as `# Caught by: test NAME`. A patch that changes a dependency
+/// names it, as in `# Package: quorum-set`. Paths that begin with that name are files of the dependency.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Patch {
     /// Path of the patch file.
@@ -27,8 +27,8 @@ pub struct Patch {
     pub id: String,
     /// The defect.
     pub title: String,
-    /// The simulator or test that must notice.
-    pub catcher: Catcher,
+    /// The simulators and tests that must each notice. At least one.
+    pub catchers: Vec<Catcher>,
     /// The dependency that the patch changes, if any.
     pub package: Option<String>,
 }
@@ -56,20 +56,22 @@ impl Patch {
         let mut comments = text.lines().map_while(|line| line.strip_prefix("# "));
         let first = comments.next().ok_or("the first line must be `# Mnn: what is wrong`")?;
         let (id, title) = first.split_once(": ").ok_or("the first line must be `# Mnn: what is wrong`")?;
-        let mut catcher = None;
+        let mut catchers = Vec::new();
         let mut package = None;
         for line in comments {
             match line.split_once(": ") {
-                Some(("Caught by", name)) => catcher = Some(Catcher::named(name)?),
+                Some(("Caught by", name)) => catchers.push(Catcher::named(name)?),
                 Some(("Package", name)) => package = Some(name.to_owned()),
                 _ => {}
             }
         }
-        let catcher = catcher.ok_or("no line such as `# Caught by: sim wal`")?;
+        if catchers.is_empty() {
+            return Err("no line such as `# Caught by: sim wal`".into());
+        }
         if !text.contains(&format!("var_os(\"{id}\")")) {
             return Err(format!("the bug is always on: make it depend on `std::env::var_os(\"{id}\")`"));
         }
-        Ok(Patch { path, id: id.into(), title: title.into(), catcher, package })
+        Ok(Patch { path, id: id.into(), title: title.into(), catchers, package })
     }
 }
 
@@ -80,14 +82,14 @@ mod tests {
     const M06: &str = "# M06: cut anywhere\n# Caught by: sim wal\n+++ b/x\n+if std::env::var_os(\"M06\").is_none() {\n";
 
     #[test]
-    fn patch_header_has_bug_and_catcher() {
+    fn patch_header_has_bug_and_catchers() {
         let text = format!("{M06}# Package: none of these\n");
         let patch = Patch::parse("m06.patch".into(), &text).expect("a complete header");
         assert_eq!((patch.id.as_str(), patch.title.as_str()), ("M06", "cut anywhere"));
-        assert_eq!((patch.catcher, patch.package), (Catcher::Simulator(Simulator::Wal), None));
-        let text = M06.replace("sim wal", "test install");
+        assert_eq!((patch.catchers, patch.package), (vec![Catcher::Simulator(Simulator::Wal)], None));
+        let text = M06.replace("sim wal", "sim wal\n# Caught by: test install");
         let patch = Patch::parse("m06.patch".into(), &text).expect("a complete header");
-        assert_eq!(patch.catcher, Catcher::Test("install".into()));
+        assert_eq!(patch.catchers, [Catcher::Simulator(Simulator::Wal), Catcher::Test("install".into())]);
     }
 
     #[test]

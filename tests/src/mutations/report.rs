@@ -1,8 +1,7 @@
 //! Writes the table of planted bugs in `docs/internals/simulation.md`.
 use super::{Catch, Catcher};
-use std::collections::BTreeMap;
 
-/// A planted bug and its results, one for each first seed.
+/// A planted bug, one of its catchers, and the results, one for each first seed.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// Number of the bug.
@@ -18,6 +17,16 @@ pub struct Row {
 }
 
 impl Row {
+    /// The number in the id, by which rows are sorted.
+    pub fn number(&self) -> u32 {
+        self.id.trim_matches(char::is_alphabetic).parse().unwrap_or(u32::MAX)
+    }
+
+    /// Whether a line of the table is about this bug and this catcher.
+    fn has_line(&self, line: &str) -> bool {
+        line.starts_with(&format!("| {} | ", self.id)) && line.contains(&format!(" | `{}` | ", self.catcher))
+    }
+
     /// Whether the bug was caught from every start.
     pub fn is_caught(&self) -> bool {
         !self.catches.is_empty() && self.catches.iter().all(Option::is_some)
@@ -58,7 +67,7 @@ fn line(row: &Row) -> String {
 /// Formats a violation for a table cell.
 fn one_line(report: &str) -> String {
     const LONGEST: usize = 160;
-    let line = report.replace('|', "\\|").replace('\n', " ");
+    let line = report.replace('|', "\\|").replace('`', "'").replace('\n', " ");
     match line.char_indices().nth(LONGEST) {
         Some((end, _)) => format!("{} ...", line[..end].trim_end()),
         None => line,
@@ -68,19 +77,19 @@ fn one_line(report: &str) -> String {
 const BEGIN: &str = "<!-- planted bugs: begin -->";
 const END: &str = "<!-- planted bugs: end -->";
 
-/// Replaces the given rows in the table between the markers of `page`. Rows of other bugs stay if these are still
-/// `planted`.
+/// Replaces the given rows in the table between the markers of `page`. Other rows stay if they are still
+/// `planted`. The table gets the order of `planted`.
 ///
 /// # Errors
 /// If the page has no markers.
-pub fn write_between_markers(page: &str, rows: &[Row], planted: &[String]) -> Result<String, String> {
+pub fn write_between_markers(page: &str, rows: &[Row], planted: &[Row]) -> Result<String, String> {
     let missing = |marker: &str| format!("the page has no line `{marker}`");
     let (before, rest) = page.split_once(BEGIN).ok_or_else(|| missing(BEGIN))?;
     let (old, after) = rest.split_once(END).ok_or_else(|| missing(END))?;
-    let old = old.lines().filter_map(|line| Some((line.strip_prefix("| ")?.split_once(" | ")?.0, format!("{line}\n"))));
-    let mut lines: BTreeMap<&str, String> = old.filter(|(id, _)| planted.iter().any(|planted| planted == id)).collect();
-    lines.extend(rows.iter().map(|row| (row.id.as_str(), line(row))));
-    let lines: String = lines.into_values().collect();
+
+    let new: String = rows.iter().map(line).collect();
+    let newest = |row: &Row| new.split_inclusive('\n').chain(old.split_inclusive('\n')).find(|line| row.has_line(line));
+    let lines: String = planted.iter().filter_map(newest).collect();
     Ok(format!("{before}{BEGIN}\n{HEAD}{lines}{END}{after}"))
 }
 
@@ -109,14 +118,17 @@ mod tests {
     }
 
     #[test]
-    fn updated_table_keeps_rows_of_other_bugs() {
+    fn updated_table_keeps_other_rows_that_are_still_planted() {
         let table = table(&[row(&[Some(3)])]);
         assert!(table.ends_with("| M06 | cut anywhere | patch | `sim wal` | 3 | a \\| b |\n"));
         let page = |rows: &str| format!("before\n{BEGIN}\n{HEAD}{rows}{END}\nafter\n");
-        let old = page("| M05 | gone | x |\n| M06 | cut anywhere | x |\n| M07 | stays | x |\n");
-        let new = write_between_markers(&old, &[row(&[Some(3)])], &["M06".into(), "M07".into()]);
-        let line = line(&row(&[Some(3)]));
-        assert_eq!(new, Ok(page(&format!("{line}| M07 | stays | x |\n"))));
+        let gone = Row { id: "M05".into(), ..row(&[Some(1)]) };
+        let other_catcher = Row { catcher: Catcher::Test("stays".into()), ..row(&[Some(1)]) };
+        let old = page(&[&gone, &other_catcher, &row(&[None])].map(line).concat());
+
+        let planted = [row(&[Some(3)]), other_catcher];
+        let new = write_between_markers(&old, &planted[..1], &planted);
+        assert_eq!(new, Ok(page(&planted.each_ref().map(line).concat())));
         assert!(write_between_markers("no markers", &[], &[]).is_err());
     }
 }

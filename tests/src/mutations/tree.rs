@@ -1,5 +1,8 @@
 //! The scratch copy of the repository with all planted bugs. The repository itself is never changed.
-use super::{Catch, Catcher, Patch, Simulator};
+use super::{
+    Catch, Catcher, Patch, Simulator,
+    test_programs::{Test, parse_result},
+};
 use crate::driver::Bug;
 use std::{
     fs, io,
@@ -19,6 +22,10 @@ pub struct Tree {
     copy: PathBuf,
     /// The build directory, which is kept for the next time.
     build: PathBuf,
+    /// The folder that gets the output of each test.
+    outputs: PathBuf,
+    /// The tests that were built.
+    tests: Vec<Test>,
 }
 
 impl Tree {
@@ -49,7 +56,12 @@ impl Tree {
             apply(&fresh.join(REPOSITORY), patch.package.as_ref().map(|package| format!("--exclude={package}/*")))?;
         }
         mirror(&fresh, &tree)?;
-        Ok(Tree { copy: tree.join(REPOSITORY), build: home.join("target") })
+        Ok(Tree {
+            copy: tree.join(REPOSITORY),
+            build: home.join("target"),
+            outputs: home.join("outputs"),
+            tests: Vec::new(),
+        })
     }
 
     fn cargo(&self) -> Command {
@@ -61,23 +73,34 @@ impl Tree {
     /// Builds these catchers.
     ///
     /// # Errors
-    /// If the build fails.
-    pub fn build(&self, catchers: &[Catcher]) -> io::Result<()> {
-        let has_tests = catchers.iter().any(|catcher| matches!(catcher, Catcher::Test(_)));
-        let simulators = ["build", "--bin", "sim"];
-        let mut cargo = self.cargo();
-        let build = if has_tests { cargo.args(TESTS).arg("--no-run") } else { cargo.args(simulators) };
-        run(build).map(drop)
+    /// If the build fails, or a name does not match exactly one test.
+    pub fn build(&mut self, catchers: &[Catcher]) -> io::Result<()> {
+        if catchers.iter().all(|catcher| matches!(catcher, Catcher::Simulator(_))) {
+            return run(self.cargo().args(["build", "--bin", "sim"])).map(drop);
+        }
+
+        let built = run(self.cargo().args(TESTS).args(["--no-run", "--message-format=json-render-diagnostics"]))?;
+        self.tests = Test::all(&built.stdout)?;
+        for catcher in catchers {
+            if let Catcher::Test(name) = catcher {
+                Test::find(&self.tests, name)?;
+            }
+        }
+        fs::create_dir_all(&self.outputs)
     }
 
     /// Runs a catcher with a bug, or with none, until it notices a violation. A simulator runs up to `seeds` seeds from
     /// `from` on, one after the other; `sim wal`, whose seeds are short, a hundred times as many.
     ///
     /// # Errors
-    /// If the simulator does not run to its end, or no test has the name.
+    /// If the catcher was not built, or does not run to its end.
     pub fn run(&self, catcher: &Catcher, bug: Option<&str>, from: u64, seeds: u64) -> io::Result<Option<Catch>> {
         let catch = match catcher {
-            Catcher::Test(name) => Catch::of_tests(&output_with(bug, self.cargo().args(TESTS).arg(name))?),
+            Catcher::Test(name) => {
+                let output = output_with(bug, &mut Test::find(&self.tests, name)?.command(&self.copy))?;
+                fs::write(self.outputs.join(format!("{}-{name}.txt", bug.unwrap_or("clean"))), &output)?;
+                parse_result(&output)
+            }
             Catcher::Simulator(simulator) => {
                 let seeds = if *simulator == Simulator::Wal { 100 * seeds } else { seeds };
                 let mut program = Command::new(self.build.join("debug/sim"));
@@ -185,8 +208,8 @@ mod tests {
         write("M06.patch", "--- a/code\n+++ b/code\n@@ -1 +1 @@\n-right\n+wrong\n");
         let id = "M06".into();
         let title = "wrong".into();
-        let catcher = Catcher::Test("any".into());
-        let patch = Patch { path: dir.path().join("M06.patch"), id, title, catcher, package: None };
+        let catchers = vec![Catcher::Test("any".into())];
+        let patch = Patch { path: dir.path().join("M06.patch"), id, title, catchers, package: None };
         let tree = Tree::planted(dir.path(), std::slice::from_ref(&patch)).expect("the patch applies");
         let code = |root: &Path| fs::read_to_string(root.join("code")).expect("it is in both");
         assert_eq!((code(&tree.copy).as_str(), code(dir.path()).as_str()), ("wrong\n", "right\n"));
