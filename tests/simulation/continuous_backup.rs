@@ -280,7 +280,13 @@ fn changed_swapped_or_missing_object_is_named() {
             setup.store.set_object(name, Some(objects[name].clone()));
         }
 
-        check_records(&setup.restore(None).await.unwrap().cluster, VAULT, TOPIC, 60).await;
+        let newest = setup.restore(None).await.unwrap();
+        check_records(&newest.cluster, VAULT, TOPIC, 60).await;
+
+        setup.store.set_object(increments.last().unwrap(), None);
+        let older = setup.restore(None).await.expect("an older point does not need the newest increment");
+        assert!(older.summary.point.unwrap().time < newest.summary.point.unwrap().time);
+
         setup.repository.key = BackupKey::from_secret([8; 32]);
         assert!(setup.refusal(None).await.contains("it is encrypted with the backup key"));
     });

@@ -677,3 +677,29 @@ fn added_partition_gets_its_cursors_when_an_older_one_is_back() {
         assert_eq!(count_cursors().await, 1);
     });
 }
+
+/// Its links stay cut, so no message tells it of its successor.
+#[test]
+fn woken_leader_serves_no_read_and_acknowledges_no_append() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = with_a_record(&sim).await;
+        let leader = cluster.await_leader(TOPIC, 0).await;
+        let others = Vec::from_iter(cluster.nodes().into_iter().filter(|node| *node != leader));
+        others.iter().for_each(|other| sim.cut(leader, *other));
+
+        // Its clocks stop, too, so it cannot tell that its lease has ended.
+        let append = cluster.on(others[0], async |log| log.append_to(TOPIC, 0, vec![NewRecord::new("during")]).await);
+        let ((), appended) = futures::join!(sim.pause_machine(leader, 5 * SECOND), append);
+        appended.unwrap().expect("the others have a majority");
+
+        let requests = cluster.on(leader, async |log| {
+            let partition = log.partition(TOPIC, 0).unwrap();
+            assert_eq!(partition.info().role, Role::Leader, "it has not noticed its successor");
+            futures::join!(partition.offsets(Consistency::Linearizable), partition.append(vec![NewRecord::new("late")]))
+        });
+        let (read, appended) = requests.await.unwrap();
+        assert!(read.is_err(), "the old leader has served a read: {read:?}");
+        assert!(appended.is_err(), "the old leader has acknowledged an append: {appended:?}");
+    });
+}

@@ -211,7 +211,7 @@ fn damaged_header_halts_node_when_the_others_can_spare_it() {
 
         cluster.restart(3).await.unwrap();
         wait_until(&sim, "node 1 halts", || sim.halted(1).is_some()).await;
-        assert!(matches!(sim.halted(1), Some(Halt::Corrupt(what)) if what.contains(&file)));
+        assert!(matches!(sim.halted(1), Some(Halt::Corrupt(what)) if what.contains(&format!("{file} at byte "))));
         append(&cluster, TOPIC, RECORDS + 1..RECORDS + 2).await;
 
         sim.sleep(2 * SECOND).await;

@@ -371,6 +371,7 @@ fn partition_without_a_majority_makes_only_a_cut_off_node_unready() {
 
         let is_ready = |node| cluster.log(node).unwrap().readiness().iter().all(|check| check.ok);
         assert_eq!([1, 2, 3].map(is_ready), [true, true, false]);
+        use_for(ms(1), cluster, &[1, 2]).await;
     });
 }
 

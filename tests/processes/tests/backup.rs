@@ -94,6 +94,7 @@ async fn directory_of_one_of_three_nodes_restores_the_shop() {
     let mut checkouts = ConcurrentCheckouts::of(&callers, &shop.orders[..20], 10);
     checkouts.release(20);
     checkouts.wait_for_results(20, &cluster).await;
+    let before = checkouts.results();
     cluster.settle().await;
     (1..=3).for_each(|id| cluster.node(id).kill());
     assert!(restore(1, &["--folder", &old], &new).contains("confirm with --yes"));
@@ -108,6 +109,10 @@ async fn directory_of_one_of_three_nodes_restores_the_shop() {
     assert!(results.values().any(|result| result.status == 200), "{results:?}");
     let state = shop.read_settled(&cluster, &callers).await;
     shop.check(&callers, &state).await;
+    // The books would also balance without any of these checkouts.
+    for (id, result) in before {
+        assert_eq!(state.orders[&id].paid, result.status == 200, "order {id} was checked out before the loss");
+    }
 }
 
 #[test]

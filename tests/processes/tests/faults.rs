@@ -4,6 +4,7 @@
 //! Each test asserts that its fault happened, and that appends were acknowledged before and after it, and during it if
 //! a majority ran.
 use crate::harness::{AssertNode as _, Cluster, NodeProcess, Run, TOPIC, http_get, settle, wait_until};
+use corduroy_client::{Consistency, ReadOptions};
 use corduroy_log::{
     Env, OpenError, Record,
     offline::{DumpEnd, DumpError, dump},
@@ -70,15 +71,26 @@ async fn acknowledged_records_survive_killing_all_nodes_at_once() {
 async fn frozen_leader_serves_no_stale_reads_and_loses_nothing() {
     let mut run = Run::start(Cluster::start(), PARTITIONS).await;
     let leader = run.leader().await;
+    let client = run.cluster.client().await;
+    let node = Some(run.cluster.grpc().remove(leader as usize - 1));
+    let at_leader = ReadOptions { consistency: Consistency::Linearizable, node, ..ReadOptions::default() };
+    client.read(TOPIC, 0, 0, &at_leader).await.expect("the leader runs");
+
     run.begin_fault("SIGSTOP of the leader", Progress::Throughout);
     assert!(run.cluster.node(leader).pause());
     // First wait for appends, which need the new leader: each status request waits two seconds for the frozen node.
     run.wait_for_progress().await;
+    // This read waits in the socket of the frozen node.
+    let acknowledged = run.load.recorder.acked()[0];
+    let read = tokio::spawn(async move { client.read(TOPIC, 0, 0, &at_leader).await });
     let leaders = run.cluster.leaders_without(PARTITIONS, leader).await;
     assert_ne!(leaders[0], leader, "another node must lead the partition");
     run.faults.mark_fired();
     // The frozen node wakes up with outdated leadership.
     assert!(run.cluster.node(leader).resume());
+    if let Ok(page) = read.await.unwrap() {
+        assert!(page.end_offset >= acknowledged, "a read ends at {}, before {acknowledged}", page.end_offset);
+    }
     run.cluster.node(leader).wait_ready();
     run.end_fault();
     run.check().await;

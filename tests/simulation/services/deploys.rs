@@ -348,6 +348,9 @@ fn update_and_go_back(new: Build, updated: NodeId) -> Stops {
             let answers = run.deploy(node, if is_new { new } else { OLD }).await;
 
             let stopped = run.stopped();
+            if updated == 1 && new_nodes.contains(&1) {
+                assert_ne!(run.cluster.leader::<Bank>("a").await, 1, "the only node with the new build leads");
+            }
             assert_eq!(answers, stopped != NODES, "it answers as long as it runs on one node");
             stops.new |= stopped.iter().any(|node| new_nodes.contains(node));
             stops.old |= stopped.iter().any(|node| !new_nodes.contains(node));

@@ -82,10 +82,10 @@ fn repeated_command_gets_its_answer_after_its_events_were_trimmed() {
             publish(&cluster, "bob").await;
         }
         sim.sleep(20 * SECOND).await;
+        assert_eq!(cluster.command_as::<Counter>(id, "ann", &()).await.expect("the first answer").value, 1);
         assert!(matches!(kept(&cluster, Counter::NAME), (42, 160_000..)));
         let delay = cluster.logs().log(1).unwrap().partition(Counter::NAME, 0).unwrap().retention_delay();
         assert_eq!(delay, Some(RetentionDelay::Idempotency));
-        assert_eq!(cluster.command_as::<Counter>(id, "ann", &()).await.unwrap().value, 1);
 
         // Without a retention, the answers delay nothing.
         let keep_all = async |log: Log| log.set_retention(Counter::NAME, Retention::ALL).await;

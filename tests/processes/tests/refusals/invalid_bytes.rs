@@ -1,29 +1,46 @@
 //! Bytes that are no valid request, sent to every port.
 use super::append;
-use crate::harness::{AssertNode as _, Cluster, TEST_TIMEOUT, http_get};
+use crate::harness::{AssertNode as _, Cluster, TEST_TIMEOUT, free_ports, http_get};
 use std::{
     io::{ErrorKind, Read as _, Write as _},
     net::TcpStream,
+    thread,
     time::Duration,
 };
 
+/// The first bytes that each side sends at the port for nodes.
+const PEER_PREFACE: &[u8] = b"corduroy";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_on_every_port_does_not_disturb_nodes() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::configured();
+    let mut ports = Vec::new();
+    for node in &mut cluster.nodes {
+        let kafka = free_ports().grpc;
+        node.environment.extend([("CORDUROY_KAFKA_LISTEN".to_owned(), format!("127.0.0.1:{kafka}"))]);
+        ports.extend([node.ports.http, node.ports.grpc, node.ports.peer, node.ports.admin, kafka]);
+    }
+    cluster.start_all();
     cluster.create_topic(2).await;
     append(&cluster, 10).await;
     let pids: Vec<u32> = cluster.pids();
-    let mut open = Vec::new();
-    for node in &cluster.nodes {
-        for port in [node.ports.http, node.ports.grpc, node.ports.peer, node.ports.admin] {
-            open.extend(garbage().into_iter().map(|bytes| send_bytes(port, &bytes)));
-        }
-    }
+
+    let send_all = |port| Vec::from_iter(garbage().iter().map(|bytes| send_bytes(port, bytes)));
+    let senders = Vec::from_iter(ports.into_iter().map(|port| thread::spawn(move || send_all(port))));
+    let open = Vec::from_iter(senders.into_iter().map(|sender| sender.join().unwrap()));
     append(&cluster, 10).await;
     drop(open);
+
     for node in &mut cluster.nodes {
         node.assert_alive();
         node.wait_ready();
+        // The nodes keep their connections, so appends do not show that this port still works.
+        let mut preface = [0; PEER_PREFACE.len()];
+        let answered = TcpStream::connect(("127.0.0.1", node.ports.peer)).and_then(|mut stream| {
+            stream.set_read_timeout(Some(TEST_TIMEOUT))?;
+            stream.read_exact(&mut preface)
+        });
+        assert!(answered.is_ok() && preface == PEER_PREFACE, "node {} accepts no peers: {answered:?}", node.id);
     }
     assert_eq!(pids, cluster.pids());
     append(&cluster, 10).await;
@@ -60,6 +77,11 @@ fn garbage() -> Vec<Vec<u8>> {
         // Valid settings, then a request whose message has a declared length of 4 GiB.
         [PREFACE, b"\x00\x00\x00\x04\x00\x00\x00\x00\x00", b"\x00\x00\x05\x00\x01\x00\x00\x00\x01\x00\xff\xff\xff\xff"]
             .concat(),
+        // Packets of a node: one with an impossible length, and one of 256 bytes that cannot be decoded.
+        [PEER_PREFACE, &u32::MAX.to_le_bytes()].concat(),
+        [PEER_PREFACE, &256_u32.to_le_bytes(), &noise].concat(),
+        // A Kafka request of 256 bytes.
+        [&256_u32.to_be_bytes(), &noise[..]].concat(),
         noise,
     ]
 }

@@ -380,7 +380,9 @@ mod tests {
                         log.change_access("ada", vec![rule.into()]).await.expect("a majority runs");
                     }
                 };
+                let began = world::Instant::now();
                 let (denied, ()) = futures::join!(ada.access_lost(&log, Right::Read("orders")), changes);
+                assert_eq!(began.elapsed().as_secs(), 2, "the stream ends with the second change");
                 assert!(denied.to_string().contains("it may: see metrics."), "{denied}");
                 let denied = ada.access_lost(&log, Right::Metrics).await;
                 assert_eq!(denied.to_string(), "ada may not see metrics: its access was revoked or has expired");
