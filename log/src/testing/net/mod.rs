@@ -212,7 +212,10 @@ impl Universe {
         self.start(async move {
             executor::sleep(delay).await;
             universe.wait_for_link(from, to).await;
-            let there = universe.between(from, to).into_iter().rev().find_map(|wire| wire.receiver_of(from));
+            // Prefer other connections to those for consensus: one of these carries the pings, and serves no requests.
+            let mut wires = universe.between(from, to);
+            wires.sort_by_key(|wire| wire.purpose() != Purpose::Consensus);
+            let there = wires.into_iter().rev().find_map(|wire| wire.receiver_of(from));
             let Some(there) = there else { return };
             for message in &mut packet.messages {
                 let mut network = lock(&universe.network);
