@@ -348,14 +348,14 @@ async fn move_with_kill(sim: &Sim, step: Step, role: Role, leader_leaves: bool) 
 }
 
 /// Four runs have each step and each role once, and sixteen have all pairs. Thirty-two have each pair twice: the leader
-/// leaves, or another replica.
+/// leaves, or another replica. The first eight kill a leader between the two steps of a change of voters.
 #[test]
 fn move_is_completed_when_a_node_is_killed_after_any_step() {
     let steps = [Step::Learner, Step::TwoSets, Step::NewSet, Step::Report];
     let roles = [Role::Leader, Role::Newcomer, Role::Leaving, Role::MapLeader];
     for run in 0..rounds(8, 32) as usize {
         let step = steps[run % 4];
-        let role = roles[(run + run / 4) % 4];
+        let role = roles[(run + 3 * (run / 4)) % 4];
         let sim = Sim::seed(run as u64);
         sim.run(move_with_kill(&sim, step, role, (run / 4 + run / 16) % 2 == 1));
     }

@@ -165,7 +165,8 @@ fn partition_opens_when_a_node_with_its_damaged_entry_is_back() {
             cluster.restart(node).await.unwrap();
         }
         sim.sleep(20 * SECOND).await;
-        let failing: Vec<_> = cluster.log(1).unwrap().readiness().into_iter().filter(|check| !check.ok).collect();
+        let failing: Vec<_> =
+            cluster.log(1).expect("the node continues").readiness().into_iter().filter(|check| !check.ok).collect();
         assert!(
             matches!(&failing[..], [check] if check.name == "clicks/0" && check.detail.contains(&file)),
             "{failing:?}"

@@ -292,6 +292,22 @@ fn answers_slower_than_an_election_timeout_cause_no_storm() {
     });
 }
 
+/// The other two nodes answer each other at once, so they could elect a leader.
+#[test]
+fn slow_leader_is_not_replaced_by_fast_followers() {
+    with_cluster(1, 3, async |sim, cluster| {
+        assert!((0..3).any(|partition| cluster.leader(TOPIC, partition) == Some(1)));
+        let before = terms(cluster);
+        for one_way in (100..=500).step_by(100) {
+            let latency = Some(ms(one_way)..=ms(one_way + 50));
+            set_links(sim, &[(1, 2), (1, 3)], &SimLink { latency, ..SimLink::default() });
+            sim.sleep(SECOND).await;
+        }
+        sim.sleep(5 * SECOND).await;
+        assert_eq!(terms(cluster), before, "there was an election");
+    });
+}
+
 #[test]
 fn appends_go_on_after_round_trips_longer_than_the_lease() {
     with_cluster(1, 3, async |sim, cluster| {

@@ -144,7 +144,10 @@ async fn slow_sync_moves_leadership_but_halts_no_node() {
     };
     run.wait_for_progress().await;
     run.cluster.node(leader).assert_alive();
-    wait_until("the slow sync to end", || if tracer.fired() { Ok(()) } else { Err(tracer.output()) });
+    wait_until("the slow sync to end", || {
+        run.cluster.node(leader).assert_alive();
+        if tracer.fired() { Ok(()) } else { Err(tracer.output()) }
+    });
     run.faults.mark_fired();
     drop(tracer);
     run.cluster.node(leader).assert_alive();

@@ -243,8 +243,10 @@ async fn requests_that_waited_at_a_paused_node_undo_nothing() {
     tokio::time::sleep(Duration::from_millis(700)).await;
     assert!(cluster.node(1).resume());
 
-    for request in waiting {
-        let (status, answer) = request.join().unwrap().unwrap();
+    let responses = waiting.map(|request| request.join().unwrap().unwrap());
+    let statuses = responses.each_ref().map(|(status, _)| *status);
+    assert_eq!(statuses, [503; 4], "a request that has waited was executed");
+    for (status, answer) in responses {
         assert!(status == 503 && answer.contains("node 1 was paused"), "{status} {answer}");
     }
     let mut answers = String::new();

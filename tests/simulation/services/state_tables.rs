@@ -2,7 +2,7 @@
 //! replaced from the log. With a retention by time, replaced state leaves the tables.
 use corduroy_log::{Config, Consistency, Halt, Log, Retention, world::Disk};
 use corduroy_runtime::{
-    calls::Services,
+    calls::{CommandOptions, Services},
     config::{ServiceConfig, StateLimits},
     service::{At, Decide, Head, Input, Refusal, Service, contract, protobuf},
     testing::{ServiceSim, SimServices},
@@ -200,6 +200,17 @@ fn changes_above_the_limit_leave_the_memory_within_seconds() {
     });
 }
 
+/// As [`set`], without an idempotency key of the client. Tables have those keys, and are rewritten when they expire.
+async fn set_without_key(notes: &SimServices, model: &mut Model, key: &str, text: Option<String>) {
+    model.remove(key);
+    model.extend(text.clone().map(|text| (key.to_owned(), text)));
+
+    let key = key.to_owned();
+    let options = CommandOptions::new(notes.id());
+    let send = async move |services: Services| services.command::<Notes>(&key, &Text { text }, &options).await;
+    notes.on(1, send).await.unwrap().unwrap();
+}
+
 /// The changes are far too few for a new table, and the service is idle afterwards.
 #[test]
 fn replaced_and_deleted_state_leaves_all_files_with_a_retention_by_time() {
@@ -226,9 +237,11 @@ fn replaced_and_deleted_state_leaves_all_files_with_a_retention_by_time() {
             };
 
             let mut model = Model::new();
-            set(&notes, &mut model, "replaced", Some(SECRETS[0].into())).await;
-            set(&notes, &mut model, "deleted", Some(SECRETS[1].into())).await;
-            change(&notes, &mut model, 0).await;
+            set_without_key(&notes, &mut model, "replaced", Some(SECRETS[0].into())).await;
+            set_without_key(&notes, &mut model, "deleted", Some(SECRETS[1].into())).await;
+            for number in 0..16 {
+                set_without_key(&notes, &mut model, &format!("note-{number}"), Some("x".repeat(500))).await;
+            }
             sim.sleep(CHECKPOINT).await;
             let tables = files_with_secrets().into_iter().filter(|name| name.ends_with(".rows"));
             assert!(tables.count() >= 6, "each node has both texts in a table");
@@ -241,8 +254,8 @@ fn replaced_and_deleted_state_leaves_all_files_with_a_retention_by_time() {
                 .unwrap()
                 .unwrap();
             sim.sleep(seed as u32 % 3 * CHECKPOINT).await;
-            set(&notes, &mut model, "replaced", Some("new".into())).await;
-            set(&notes, &mut model, "deleted", None).await;
+            set_without_key(&notes, &mut model, "replaced", Some("new".into())).await;
+            set_without_key(&notes, &mut model, "deleted", None).await;
             if seed == 7 {
                 notes.restart(2).await;
             }

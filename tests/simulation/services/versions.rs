@@ -235,7 +235,7 @@ fn majority_with_an_unraised_version_stops_and_the_old_build_leads() {
 
         add(cluster, "b", RARE).await;
         sim.sleep(SECOND).await;
-        let why = sim.world().stopped_service(1).unwrap();
+        let why = sim.world().stopped_service(1).expect("the service stops on the new leader");
         assert!(why.starts_with("a follower reports") && why.contains("STATE_VERSION: u32 = 2"), "{why}");
 
         assert_eq!(add(cluster, "a", 1).await.unwrap()["sum"], 2);

@@ -152,7 +152,7 @@ fn rehearsal_names_swapped_steps_and_accepts_a_new_version() {
 
     let failure = failure_of(build::<Trips<true>>);
     let expected = r#"trips/0: cannot continue "b" (and 1 more): step 1 was `command "flight" to desk/b`, but is now `command "hotel""#;
-    assert!(failure.starts_with(expected), "{failure}");
+    assert!(failure.starts_with(expected), "the rehearsal reports {failure:?}");
 }
 
 /// The backup reads the ends of both logs while they grow. The restore must take neither a booking without its command, nor a reply

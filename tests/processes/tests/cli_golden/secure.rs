@@ -25,7 +25,7 @@ fn secured_cluster_wants_credentials_that_can_be_limited_and_revoked() {
     assert!(up.command(&new).stdout(output).status().expect("it runs").success());
     let billing = file.to_str().expect("UTF-8");
     up.ok(&["read", "orders", "--credentials", billing]);
-    let failure = up.refused(1, &["topics", "delete", "orders", "--credentials", billing]);
+    let failure = up.refused(1, &["topics", "delete", "orders", "--yes", "--credentials", billing]);
     assert!(failure.contains("billing may not"), "{failure}");
 
     up.refused(2, &[&new[..], &["--output", billing]].concat());
