@@ -10,6 +10,9 @@ use std::{
 /// A test that runs for longer is killed. Tests of processes give up a single wait after three minutes.
 const TIME_LIMIT: Duration = Duration::from_mins(15);
 
+/// Marks of the lines that can follow the message of a panic: a hint of Rust, the logs of nodes, and the trace of a simulation.
+const AFTER_MESSAGE: [&str; 4] = ["note: run with", "--- node ", " INFO ", "simulation with seed "];
+
 /// A test in a built program.
 #[derive(Debug)]
 pub(super) struct Test {
@@ -80,7 +83,7 @@ pub(super) fn parse_result(output: &str) -> Result<Option<Catch>, String> {
     };
 
     let (_, failure) = report.rsplit_once(" panicked at ").or(report.rsplit_once(" stdout ----")).unwrap_or_default();
-    let is_message = |line: &&str| !line.starts_with("note: ") && !line.starts_with("--- ");
+    let is_message = |line: &&str| !AFTER_MESSAGE.iter().any(|mark| line.contains(mark));
     let words = failure.lines().skip(1).take_while(is_message).flat_map(str::split_whitespace);
     Ok(Some(Catch { seed: 0, seeds: 1, violation: Vec::from_iter(words).join(" ") }))
 }
