@@ -3,7 +3,7 @@
 //!
 //! Each test asserts that its fault happened, and that appends were acknowledged before and after it, and during it if
 //! a majority ran.
-use crate::harness::{AssertNode as _, Cluster, NodeProcess, Run, TOPIC, http_get, settle, wait_until};
+use crate::harness::{AssertNode as _, Cluster, NodeProcess, Run, TEST_TIMEOUT, TOPIC, http_get, settle, wait_until};
 use corduroy_client::{Consistency, ReadOptions};
 use corduroy_log::{
     Env, OpenError, Record,
@@ -11,7 +11,7 @@ use corduroy_log::{
     testing::rounds,
 };
 use corduroy_tests::checker::Progress;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Two partitions have at most two leaders: one of three nodes leads nothing.
 const PARTITIONS: u32 = 2;
@@ -135,6 +135,8 @@ async fn kills_during_startup_leave_the_log_of_a_node_unchanged() {
     // An estimate of the time until the node is ready, which is mostly recovery.
     let mut longest = started.elapsed() * 5 / 4;
     victim.kill();
+    kill_after_first_write(victim);
+
     let mut kills = 0;
     let mut in_recovery = 0;
     let mut early = 0;
@@ -166,6 +168,21 @@ async fn kills_during_startup_leave_the_log_of_a_node_unchanged() {
     run.load.resume(&run.cluster).await;
     run.end_fault();
     run.check().await;
+}
+
+/// Starts a node, and kills it as soon as it has counted this start in its identity. Kills at chosen times can miss that moment.
+fn kill_after_first_write(node: &mut NodeProcess) {
+    // The second of three copies makes the change valid.
+    let identity = node.data.join("identity.2");
+    let before = std::fs::read(&identity).unwrap();
+    let deadline = Instant::now() + TEST_TIMEOUT;
+
+    node.start();
+    while std::fs::read(&identity).unwrap() == before {
+        assert!(Instant::now() < deadline, "the node does not start:\n{}", node.log_tail());
+        std::thread::sleep(Duration::from_micros(200));
+    }
+    node.kill();
 }
 
 /// All records of a stopped node, committed or not: those of the cluster map, then those of each partition.
