@@ -644,6 +644,7 @@ fn json_has_exactly_the_documented_shape() {
             waits_for: Some("the disk of node 4 is full".into()),
         }],
         pending_moves: 3,
+        protocol: 1,
     };
     let view = ViewStatus {
         name: "topics".into(),

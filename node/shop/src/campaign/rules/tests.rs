@@ -79,6 +79,9 @@ fn path(refused: Result<impl std::fmt::Debug, Refusal>) -> String {
 /// The names of all emitted events, with the ids and versions of their entries.
 fn emitted(thens: &[Then<Campaign>]) -> Vec<(&'static str, u64, u64)> {
     let name = |event: Event| match event {
+        Event::OfferMade(_) | Event::OfferRedeemed(_) | Event::OfferDeleted(_) => {
+            panic!("unexpected event of an offer")
+        }
         Event::CampaignCreated(entry) => ("CampaignCreated", entry.id, entry.version),
         Event::CampaignReplaced(entry) => ("CampaignReplaced", entry.id, entry.version),
         Event::CampaignPatched(entry) => ("CampaignPatched", entry.id, entry.version),
@@ -119,6 +122,7 @@ fn created_campaign_has_requested_fields() {
     let then = decide(&mut rules, "new", Command::Create(create));
     let entry = then.reply().and_then(|reply| reply.entry).expect("the entry");
     let expected = pb::Entry {
+        offer: None,
         id: 0,
         campaign: None,
         name: "Sale".into(),
