@@ -46,7 +46,7 @@ pub(super) struct Args {
 enum Command {
     /// Move the partitions of a node to other nodes, and then remove it.
     ///
-    /// Waits until the node has left: then other nodes have all of its data, it has stopped, and its machine can be shut down. The removal
+    /// Waits until the node has left: then other nodes have all of its data, and its machine can be shut down. The removal
     /// goes on if you interrupt this command. Repeat the command to wait again, or cancel the removal with `corduroy members keep`.
     ///
     /// JSON: {"node","partitions","hasLeft"}.
@@ -96,11 +96,15 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                 };
 
                 forced.iter().for_each(|partition| eprintln!("warning: {partition}"));
-                if !no_wait {removal::wait(&admin, id, wait).await?;}
+                if !no_wait {
+                    removal::wait(&admin, id, wait).await?;
+                }
 
                 match format {
                     Format::Json => out.json(&json!({ "node": id, "partitions": partitions, "hasLeft": !no_wait }))?,
-                    Format::Text if !no_wait => out.line(&format!("node {id} has left the cluster: its machine can be shut down"))?,
+                    Format::Text if !no_wait => {
+                        out.line(&format!("node {id} has left the cluster: its machine can be shut down"))?;
+                    }
                     Format::Text => out.hint(&format!(
                         "node {id} is being emptied: {}. Show the progress: `corduroy members`. Cancel: `corduroy members \
                          keep {id}`",

@@ -149,5 +149,5 @@ async fn with_offers(
 
 fn respond(paging: &Paging, page: Page<pb::Entry>) -> Response {
     let offers = page.rows.into_iter().filter_map(|row| row.state.offer).map(OfferJson::from);
-    paging.respond(&Vec::from_iter(offers), page.next)
+    paging.respond(Vec::from_iter(offers), page.next)
 }
