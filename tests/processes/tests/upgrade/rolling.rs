@@ -1,4 +1,5 @@
-//! Two builds in one cluster with a key, under checkouts: forward, back, and forward again.
+//! A rolling restart of this build, and a rolling upgrade between two builds: forward, back and forward again, with a cluster key and
+//! under checkouts.
 //!
 //! `.ci/nightly upgrade` makes the other build, and names it in `CORDUROY_OTHER_BUILD`.
 use super::{
@@ -54,7 +55,9 @@ impl Customer {
         let item = client.item(1, SUPPLY).await;
 
         let (progress, checkouts) = watch::channel(0);
-        let (shop, buyer, wanted) = (client.clone(), user.clone(), item.clone());
+        let shop = client.clone();
+        let buyer = user.clone();
+        let wanted = item.clone();
         let task = tokio::spawn(async move {
             let mut count = 0;
             while progress.send(count).is_ok() {
