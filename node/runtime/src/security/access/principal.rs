@@ -170,7 +170,7 @@ impl Principal {
     }
 
     /// The tenant to which the principal is limited in a service, by a rule such as `read:SERVICE/TENANT`.
-    pub fn tenant(&self, service: &str) -> Option<&str> {
+    pub(crate) fn tenant(&self, service: &str) -> Option<&str> {
         self.rules.tenant(service)
     }
 
@@ -197,6 +197,9 @@ impl Principal {
         let right = right.shortened();
         let text = if *rules == Rules::default() {
             format!("{name} may not {right}: its access was revoked or has expired")
+        } else if self.rules.has_tenant() {
+            // The usual advice would give this tenant the data of all others.
+            format!("{name} may not {right}: it is limited to one tenant, and may only: {rules}")
         } else if let Right::Cursor(_) = right {
             format!(
                 "{name} may not {right}: name the cursor or group {name} or {name}/PURPOSE, or ask an administrator for \
@@ -428,5 +431,14 @@ mod tests {
                 assert_eq!(principal.may(Right::Admin), may);
             }
         });
+    }
+
+    #[test]
+    fn refusal_of_a_tenant_suggests_no_rule_for_the_whole_service() {
+        let tenant = Principal { rules: Rules::stored(&["read:orders/north".into()]), ..Principal::anyone() };
+        for right in [Right::Read("orders"), Right::TenantWrite("orders"), Right::Read("stock"), Right::Operate] {
+            let text = tenant.require(right).expect_err("it lacks the right").to_string();
+            assert!(text.contains("limited to one tenant") && !text.contains("access allow"), "{text}");
+        }
     }
 }

@@ -170,6 +170,11 @@ impl Rules {
         Ok(Rules(rules))
     }
 
+    /// Whether any rule names a tenant.
+    pub(crate) fn has_tenant(&self) -> bool {
+        self.0.iter().any(|rule| split_tenant_rule(rule).is_some())
+    }
+
     /// The tenant that a rule for this service names.
     pub(crate) fn tenant(&self, service: &str) -> Option<&str> {
         let mut named = self.0.iter().filter_map(|rule| split_tenant_rule(rule));
