@@ -436,7 +436,7 @@ mod tests {
     #[test]
     fn refusal_of_a_tenant_suggests_no_rule_for_the_whole_service() {
         let tenant = Principal { rules: Rules::stored(&["read:orders/north".into()]), ..Principal::anyone() };
-        for right in [Right::Read("orders"), Right::TenantWrite("orders"), Right::Read("stock"), Right::Operate] {
+        for right in [Right::Read("orders"), Right::TenantWrite("orders"), Right::Read("invoices"), Right::Operate] {
             let text = tenant.require(right).expect_err("it lacks the right").to_string();
             assert!(text.contains("limited to one tenant") && !text.contains("access allow"), "{text}");
         }
