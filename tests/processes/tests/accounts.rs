@@ -31,7 +31,7 @@ async fn read_events(callers: &HttpClient, node: usize, customer: &str, until: u
     let mut seen = Vec::new();
     for _ in 0..3000 {
         let path = format!("/accounts/{customer}/events?after={}&limit=37", seen.len());
-        let page = callers.get(node, &path).await;
+        let page = callers.get_when_available(node, &path, &[]).await;
         assert_eq!((page.status, page.header("corduroy-first")), (200, Some("1")), "{page:?}");
         let page = page.body.as_array().unwrap().clone();
         for event in page {
@@ -52,6 +52,9 @@ async fn account_readers_on_all_nodes_see_the_same_gapless_events() {
     let mut cluster = Cluster::shop("");
     let callers = HttpClient::of(&cluster);
     let customer = callers.user(1000).await;
+    // The readers have no session token, and accounts lag behind payment.
+    callers.wait_for(0, &format!("/accounts/{customer}"), |_| true).await;
+
     let connections: Vec<HttpClient> = (0..CONNECTIONS).map(|_| callers.reconnect()).collect();
     let order = |turn: usize| {
         let callers = &connections[turn % CONNECTIONS];
