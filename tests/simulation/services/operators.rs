@@ -394,6 +394,7 @@ fn cancelled_effect_is_a_dead_letter_that_only_an_operator_redrives() {
         sim.sleep(AUTO_REDRIVE + SECOND).await;
         let errors: Vec<_> = cluster.letters().await.into_iter().map(|letter| letter.error).collect();
         assert_eq!(errors, ["effect fetch was cancelled by an operator: it is wrong"]);
+        assert_eq!(cluster.letters().await[0].reason, "cancelled");
         assert_eq!(cluster.sum().await, 0);
 
         cluster.redrive(1).await.unwrap();

@@ -25,6 +25,8 @@ pub(super) enum Command {
         id: String,
     },
     /// Retry one dead letter, or all that match a filter.
+    ///
+    /// A cancelled effect is retried only by its id, or with `--reason cancelled`.
     Redrive {
         /// Dead letter id, as printed by `list`. Default: all that match the filter.
         #[arg(required_unless_present_any = ["service", "reason", "key"])]
@@ -50,7 +52,7 @@ pub(super) struct Filter {
     /// Only dead letters of this service.
     #[arg(long, value_name = "NAME")]
     service: Option<String>,
-    /// Only dead letters with this reason: refused, invalid, fault, exhausted, expired, undeliverable, skipped or stuck.
+    /// Only dead letters with this reason: refused, invalid, fault, exhausted, expired, undeliverable, cancelled, skipped or stuck.
     #[arg(long, value_name = "REASON")]
     reason: Option<String>,
     /// Only dead letters with this event key.

@@ -27,6 +27,8 @@ pub enum DeadLetterKind {
     Expired,
     /// A call to the outside has failed for good.
     Undeliverable,
+    /// An operator has cancelled the effect.
+    Cancelled,
     /// An operator has skipped the event.
     Skipped,
     /// A rule has not returned for the input: it has hung, or has ended the process.
@@ -34,13 +36,14 @@ pub enum DeadLetterKind {
 }
 
 impl DeadLetterKind {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Refused,
         Self::Invalid,
         Self::Fault,
         Self::Exhausted,
         Self::Expired,
         Self::Undeliverable,
+        Self::Cancelled,
         Self::Skipped,
         Self::Stuck,
     ];
@@ -54,6 +57,7 @@ impl DeadLetterKind {
             Self::Exhausted => "exhausted",
             Self::Expired => "expired",
             Self::Undeliverable => "undeliverable",
+            Self::Cancelled => "cancelled",
             Self::Skipped => "skipped",
             Self::Stuck => "stuck",
         }

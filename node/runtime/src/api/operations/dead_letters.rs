@@ -218,7 +218,7 @@ fn unknown(id: &str) -> Problem {
 struct Filter {
     /// Only those of this service.
     service: Option<String>,
-    /// `refused`, `invalid`, `fault`, `exhausted`, `expired`, `undeliverable`, `skipped` or `stuck`.
+    /// `refused`, `invalid`, `fault`, `exhausted`, `expired`, `undeliverable`, `cancelled`, `skipped` or `stuck`.
     reason: Option<String>,
     /// Only those with this event key.
     key: Option<String>,
@@ -230,7 +230,7 @@ struct Filter {
 struct RedriveFilter {
     /// Only those of this service.
     service: Option<String>,
-    /// Only those with this reason, as in the list.
+    /// Only those with this reason, as in the list. Default: all except `cancelled`.
     reason: Option<String>,
     /// Only those with this event key.
     key: Option<String>,
@@ -250,6 +250,11 @@ impl Filter {
     fn matches(&self, letter: &DeadLetter) -> bool {
         let is = |wanted: &Option<String>, what: &str| wanted.as_ref().is_none_or(|wanted| wanted == what);
         is(&self.reason, &letter.reason) && is(&self.key, &letter.key)
+    }
+
+    /// Whether a redrive includes the matches with this reason. A cancelled effect, such as a refund, must not run by accident.
+    fn redrives(&self, reason: &str) -> bool {
+        self.reason.is_some() || reason != DeadLetterKind::Cancelled.name()
     }
 }
 
@@ -364,7 +369,7 @@ impl RedriveResult {
     async fn retry(&mut self, call: &Call, at: ServicePartition<'_>, letter: u64, reason: &str) -> Result<(), Problem> {
         match settle(call, at, letter, command_call::What::Redrive(letter)).await {
             // Webhooks also queue their `expired` calls.
-            Ok(_) if reason == "undeliverable" || at.service == "webhook" => self.queued += 1,
+            Ok(_) if matches!(reason, "undeliverable" | "cancelled") || at.service == "webhook" => self.queued += 1,
             Ok(_) => self.redriven += 1,
             Err(problem) if problem.is(ProblemKind::FAULT) => self.failed += 1,
             Err(problem) => return Err(problem),
@@ -388,8 +393,11 @@ async fn redrive_all(call: Call, body: Option<Json<RedriveFilter>>) -> Result<Re
     let filter = Filter { service, reason, key };
     [&filter.service, &filter.reason, &filter.key].into_iter().flatten().for_each(|text| call.audit_object(text));
 
+    let mut letters = find_all(&call, &filter).await?;
+    letters.retain(|letter| filter.redrives(&letter.reason));
+
     let mut result = RedriveResult::default();
-    for letter in find_all(&call, &filter).await? {
+    for letter in letters {
         match result.retry(&call, letter.service_partition(), letter.number, &letter.reason).await {
             // Another request has retried or discarded it in the meantime.
             Err(problem) if problem.is(ProblemKind::DEAD_LETTER_SETTLED) => {}
@@ -422,6 +430,13 @@ async fn discard(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn redrive_of_many_includes_cancelled_effects_only_on_request() {
+        let of_service = Filter { service: Some("billing".into()), ..Filter::default() };
+        assert!(of_service.redrives("undeliverable") && !of_service.redrives("cancelled"));
+        assert!(Filter { reason: Some("cancelled".into()), ..of_service }.redrives("cancelled"));
+    }
 
     #[test]
     fn id_contains_service_partition_and_number() {

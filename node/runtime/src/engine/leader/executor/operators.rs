@@ -32,7 +32,7 @@ impl Executor {
         let reason = shortened(call.reason);
         let letter = timer.effect.as_ref().map(|effect| pb::DeadLetter {
             input: Some(input_of_effect(&timer)),
-            reason: DeadLetterKind::Undeliverable.name().into(),
+            reason: DeadLetterKind::Cancelled.name().into(),
             error: format!("effect {} was cancelled by {}: {reason}", effect.name, operator_of(&cause)),
             redriven: effect.redriven,
             first: self.draft.time.0,
