@@ -1,6 +1,7 @@
 //! Builds that know different versions, in one simulated cluster.
 use corduroy_log::{
-    ClusterId, Config, Halt, JoinError, JoinRequest, LATEST_PROTOCOL, Log, NodeAddress, NodeId, OpenError, join,
+    ClusterId, Config, Halt, JoinError, JoinRequest, LATEST_PROTOCOL, Log, NewTopic, NodeAddress, NodeId, OpenError,
+    join,
     testing::{Sim, SimCluster},
 };
 use std::{
@@ -77,6 +78,32 @@ fn all_nodes_can_go_back_until_the_upgrade_is_finalized() {
         nodes.cluster.ready().await;
         assert_eq!(nodes.finalize(1).await, Ok(LATEST_PROTOCOL), "there is nothing to finalize");
     });
+}
+
+/// The other nodes could still finalize the upgrade, and then write entries that this build cannot read.
+#[test]
+fn older_build_opens_no_topic_until_the_cluster_knows_of_it() {
+    for seed in 0..5 {
+        let sim = Sim::seed(seed);
+        sim.run(async {
+            let nodes = Upgrade::start(&sim).await;
+            nodes.cluster.create_topic(NewTopic::new("orders", 1)).await.unwrap();
+            let has_topic = || nodes.cluster.log(3).unwrap().partition("orders", 0).is_ok();
+            for node in 1..=3 {
+                nodes.upgrade(node).await;
+            }
+
+            nodes.cluster.power_cut(3);
+            sim.cut(3, 1);
+            sim.cut(3, 2);
+            nodes.downgrade(3).await;
+            assert!(!has_topic(), "seed {seed}: the older build runs unnoticed");
+
+            sim.heal_all();
+            nodes.cluster.ready().await;
+            assert!(has_topic(), "seed {seed}");
+        });
+    }
 }
 
 #[test]

@@ -211,7 +211,7 @@ fn sent_to_readers(cluster: &Cluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_consumer_costs_no_memory_and_reads_everything_later() {
+async fn idle_consumer_costs_little_memory_and_reads_everything_later() {
     const RECORDS: usize = 1_000;
     const BYTES: usize = 60_000;
     let mut cluster = Cluster::start();
