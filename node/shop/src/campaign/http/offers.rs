@@ -1,7 +1,7 @@
 //! HTTP routes of personal offers. Their responses are not cached, and by default they have every earlier change.
 use super::{Kind, READ, WRITE, find, is_visible, send, send_and_get};
 use crate::{
-    campaign::rules::{CAMPAIGNS, Campaign, campaign_key, is_live, offer_key, offers_of},
+    campaign::rules::{Campaign, campaign_key, is_live, offers_for, offers_of},
     dates, ids,
 };
 use corduroy::{axum::response::Response, http::Paging, prelude::*, service::Page};
@@ -121,30 +121,34 @@ async fn of_customer(
     Path(customer): Path<String>,
     paging: Paging,
 ) -> Result<Response, Problem> {
-    let customer = ids::id("customer", &customer)?;
-    let page = paging.fill(
-        |after, limit| with_offers(&campaigns, customer, after, limit),
-        |campaign| campaign.offer.as_ref().is_some_and(|offer| offer.redeemed.is_none()),
-    );
-    Ok(respond(&paging, page.await?))
+    let prefix = offers_for(ids::id("customer", &customer)?);
+    let campaigns = campaigns.for_tenant();
+    let limit = paging.limit() as usize;
+
+    // Not with `Paging::fill`, whose link to the next page can have the key of another tenant's offer.
+    let mut rows = Vec::new();
+    let mut unread = Some(paging.after().to_owned());
+    while let Some(after) = unread.filter(|_| rows.len() <= limit) {
+        let page = campaigns.list(&prefix, after, paging.limit()).await?;
+        for row in page.rows {
+            if can_redeem(&campaigns, &row.state).await? {
+                rows.push(row);
+            }
+        }
+        unread = page.next;
+    }
+
+    let has_more = rows.len() > limit;
+    rows.truncate(limit);
+    let next = rows.last().filter(|_| has_more).map(|row| row.key.clone());
+    Ok(respond(&paging, Page { rows, next }))
 }
 
-/// A page of all campaigns. Those that are live, and visible to the sender, have their offer for the customer.
-async fn with_offers(
-    campaigns: &Caller<Campaign>,
-    customer: &str,
-    after: String,
-    limit: u32,
-) -> Result<Page<pb::Entry>, Problem> {
-    let campaigns = campaigns.for_tenant();
-    let mut page = campaigns.list(CAMPAIGNS, after, limit).await?;
-
-    for row in &mut page.rows {
-        if is_live(&row.state, campaigns.now().0) && is_visible(&campaigns, &row.state) {
-            row.state.offer = campaigns.get(&offer_key(row.state.id, customer)).await?.and_then(|state| state.offer);
-        }
-    }
-    Ok(page)
+/// Whether an offer is open, and its campaign is live and visible to the sender.
+async fn can_redeem(campaigns: &Caller<Campaign>, state: &pb::Entry) -> Result<bool, Problem> {
+    let Some(offer) = state.offer.as_ref().filter(|offer| offer.redeemed.is_none()) else { return Ok(false) };
+    let campaign = campaigns.get(&campaign_key(offer.campaign)).await?;
+    Ok(campaign.is_some_and(|campaign| is_live(&campaign, campaigns.now().0) && is_visible(campaigns, &campaign)))
 }
 
 fn respond(paging: &Paging, page: Page<pb::Entry>) -> Response {

@@ -1,13 +1,14 @@
 //! Keys of entries: campaigns and their events, such as a night sale. Ids have 20 digits in keys, so that keys sort like the ids.
 //!
 //! ```text
-//!   c/<campaign>                a campaign
-//!   e/<event>                   an event, to find it by its id
-//!   m/<campaign>/e/<event>      the same event, to list the events of a campaign
-//!   o/<campaign>/<customer>     a personal offer
+//!   c/<campaign>                           a campaign
+//!   e/<event>                              an event, to find it by its id
+//!   m/<campaign>/e/<event>                 the same event, to list the events of a campaign
+//!   u/<customer>/<campaign>                a personal offer, to list those of a customer
+//!   o/<campaign>/u/<customer>/<campaign>   the same offer, to list those of a campaign
 //! ```
 //!
-//! An event is stored under both of its keys. Changes of it are emitted with the longer key, which ends with the
+//! An event or an offer is stored under both of its keys. Changes of it are emitted with the longer key, which ends with the
 //! shorter one.
 use corduroy_shop_proto::campaign as pb;
 
@@ -36,9 +37,14 @@ pub fn offers_of(campaign: u64) -> String {
     format!("o/{campaign:020}/")
 }
 
-/// The key of an offer.
-pub fn offer(campaign: u64, customer: &str) -> String {
-    offers_of(campaign) + customer
+/// Prefix of the keys of the offers for a customer.
+pub fn offers_for(customer: &str) -> String {
+    format!("u/{customer}/")
+}
+
+/// The key that changes of an offer are emitted with.
+pub(crate) fn offer(campaign: u64, customer: &str) -> String {
+    format!("{}{}{campaign:020}", offers_of(campaign), offers_for(customer))
 }
 
 /// The key that commands for an entry have.
@@ -53,7 +59,7 @@ pub(crate) fn emit_key(id: u64, campaign: Option<u64>) -> String {
 
 /// All keys under which an entry is stored. `key` is the one that a change was emitted with.
 pub(crate) fn affected(key: &str) -> Vec<&str> {
-    let short = key.find("/e/").filter(|_| key.starts_with("m/")).and_then(|at| key.get(at + 1..));
+    let short = key.splitn(3, '/').nth(2).filter(|_| key.starts_with("m/") || key.starts_with("o/"));
     [key].into_iter().chain(short).collect()
 }
 
@@ -79,6 +85,14 @@ mod tests {
         }
         assert!(ids.map(|id| emit_key(id, Some(7))).iter().all(|key| key.starts_with(&of_campaign(7))));
         assert!(!emit_key(1, Some(70)).starts_with(&of_campaign(7)));
+    }
+
+    #[test]
+    fn offer_is_listed_for_its_campaign_and_for_its_customer() {
+        let key = offer(7, "ada");
+        let [long, short] = affected(&key)[..] else { panic!("{key}") };
+        assert!(long.starts_with(&offers_of(7)) && short.starts_with(&offers_for("ada")));
+        assert!(!short.starts_with(&offers_for("ad")));
     }
 
     #[test]

@@ -28,9 +28,7 @@ mod tests;
 pub use self::{
     change::MAX_EVENTS,
     entry::MAX_NAME,
-    keys::{
-        CAMPAIGNS, EVENTS, campaign as campaign_key, event as event_key, of_campaign, offer as offer_key, offers_of,
-    },
+    keys::{CAMPAIGNS, EVENTS, campaign as campaign_key, event as event_key, of_campaign, offers_for, offers_of},
     phase::{is_live, next_change},
 };
 use corduroy::service::{At, Contract as _, Decide, Head, Input, Refusal, Service, contract};
