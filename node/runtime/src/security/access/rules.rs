@@ -1,10 +1,12 @@
 //! Rights, rules and roles. A right is what a request needs. A rule, such as `read:orders`, gives rights to a principal (a named
 //! client). A role is a short name for several rules. This module does no I/O.
-use corduroy_log::{LogError, PEOPLE_TOPIC, TOPIC_NAME_BYTES, check_cursor_name, check_name, check_topic_name};
+use corduroy_log::{LogError, PEOPLE_TOPIC, TOPIC_NAME_BYTES, check_cursor_name, check_topic_name};
 use std::{collections::BTreeSet, fmt};
 
 /// Bytes of an invalid rule that an error quotes. Texts in requests can have megabytes.
 const QUOTED_BYTES: usize = 63;
+/// Maximum length of the name of a tenant.
+const TENANT_BYTES: usize = 64;
 
 /// Roles: short names for several rules. The roles `admin` and `metrics` are not listed, because each is a single rule with that name.
 const ROLES: [(&str, &[&str]); 3] = [
@@ -47,12 +49,18 @@ fn is_consumer(name: &str) -> bool {
     check_cursor_name(name).is_ok() && !name.contains(['/', '*'])
 }
 
+/// Whether a rule can name this tenant. Each service has its own rules for such names, so this accepts all that a rule can hold.
+fn is_tenant(name: &str) -> bool {
+    (1..=TENANT_BYTES).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_graphic() && !b"/*,".contains(&byte))
+}
+
 impl<'a> Right<'a> {
     /// The right that a rule gives. Its name may end with `*`. `None`: there is no such rule.
     fn of_rule(rule: &'a str) -> Option<Self> {
         let beginning = |names: &'a str| names.strip_suffix('*').unwrap_or(names);
         let is_valid = |names: &'a str| match names.split_once('/') {
-            Some((service, tenant)) => check_topic_name(service).is_ok() && check_name(tenant).is_ok(),
+            Some((service, tenant)) => check_topic_name(service).is_ok() && is_tenant(tenant),
             None => names == "*" || check_topic_name(beginning(names)).is_ok(),
         };
         match (rule, rule.split_once(':')) {
@@ -162,12 +170,28 @@ impl Rules {
             }
         }
 
-        let tenants = BTreeSet::from_iter(rules.iter().filter_map(|rule| Some(split_tenant_rule(rule)?.1)));
+        let rules = Rules(rules);
+        rules.check_tenant()?;
+        Ok(rules)
+    }
+
+    /// Checks that the rules name at most one tenant, and that no other rule reaches beyond it.
+    fn check_tenant(&self) -> Result<(), LogError> {
+        let tenants = BTreeSet::from_iter(self.0.iter().filter_map(|rule| Some(split_tenant_rule(rule)?.1)));
         if let [one, another, ..] = Vec::from_iter(tenants)[..] {
             let why = format!("the rules name the tenants {one} and {another}: give each tenant its own credentials");
             return Err(LogError::Invalid(why));
         }
-        Ok(Rules(rules))
+
+        for (service, tenant) in self.0.iter().filter_map(|rule| split_tenant_rule(rule)) {
+            let wider = [Right::Read(service), Right::Write(service), Right::Operate];
+            if let Some(right) = wider.into_iter().find(|right| self.allow(*right)) {
+                return Err(LogError::Invalid(format!(
+                    "one rule is limited to the tenant {tenant}, but another rule or a role may {right} for all tenants: remove one of them"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Whether any rule names a tenant.
@@ -255,6 +279,18 @@ mod tests {
             parse(&[invalid]).expect_err(invalid);
         }
         parse(&["read:orders/north", "write:orders/south"]).expect_err("two tenants");
+        for name in ["North", "_a", "a~b", "ada@example.com"] {
+            assert_eq!(rules(&[&format!("read:orders/{name}")]).tenant("orders"), Some(name));
+        }
+    }
+
+    #[test]
+    fn tenant_gets_no_rule_that_reaches_other_tenants() {
+        for wider in ["read:orders", "write:orders", "read:ord*", "reader", "operate", "admin"] {
+            let refused = parse(&["read:orders/north", wider]).expect_err(wider).to_string();
+            assert!(refused.contains("for all tenants"), "{refused}");
+        }
+        parse(&["read:orders/north", "read:prices", "metrics"]).expect("no other rule reaches the service");
     }
 
     #[test]

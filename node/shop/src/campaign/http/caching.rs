@@ -113,7 +113,7 @@ fn split_first_tag(list: &str) -> Option<(RequestTag, Option<&str>)> {
 /// has the response already. The response to a request with credentials is private, so that proxies do not share it.
 ///
 /// `Vary` names the session header: a client that has seen newer data must not get a response that was cached for
-/// others.
+/// others. A private response also varies with the credentials, because one browser can act for several tenants.
 pub(crate) fn cacheable(
     mut response: Response,
     tag: &ETag,
@@ -127,10 +127,12 @@ pub(crate) fn cacheable(
     }
 
     let has_credentials = [header::AUTHORIZATION, header::COOKIE].iter().any(|name| headers.contains_key(name));
-    let scope = if has_credentials { "private" } else { "public" };
+    let (scope, vary) = match has_credentials {
+        true => ("private", "corduroy-session, authorization, cookie"),
+        false => ("public", "corduroy-session"),
+    };
     let control = seconds.map_or_else(|| "no-store".to_owned(), |seconds| format!("{scope}, max-age={seconds}"));
-    let caching =
-        [(header::ETAG, tag.to_string()), (header::CACHE_CONTROL, control), (header::VARY, "corduroy-session".into())];
+    let caching = [(header::ETAG, tag.to_string()), (header::CACHE_CONTROL, control), (header::VARY, vary.into())];
     Ok((caching, response).into_response())
 }
 
@@ -187,6 +189,7 @@ mod tests {
             let answer =
                 cacheable("3".into_response(), &ETag::of_version(3), Some(70), &headers).expect("a valid header");
             assert_eq!(answer.headers()["cache-control"], "private, max-age=70", "{name}");
+            assert_eq!(answer.headers()["vary"], "corduroy-session, authorization, cookie");
         }
     }
 
