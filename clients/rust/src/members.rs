@@ -103,11 +103,12 @@ impl From<&v1::Move> for MoveView {
 
 impl Admin {
     /// Moves the replicas of a node to other nodes, and then removes it from the cluster. Returns the number of
-    /// partitions to move, without waiting for them: [`Admin::cluster`] shows the progress. The node may be dead.
+    /// partitions to move, without waiting for them: [`Admin::cluster`] shows the progress. The node may be dead, or may
+    /// have left already.
     ///
     /// # Errors
-    /// `Invalid` if the other nodes cannot take the replicas, or if the node has left already; the message says what to
-    /// do. `NotAllowed`, `Unavailable`, `UnknownOutcome`.
+    /// `Invalid` if the other nodes cannot take the replicas; the message says what to do.
+    /// `NotAllowed`, `Unavailable`, `UnknownOutcome`.
     pub async fn remove_node(&self, id: u64) -> Result<u32, Error> {
         let removed = self.call(CallKind::Idempotent, |mut node| async move {
             Ok(node.remove_node(v1::RemoveNodeRequest { id, force: false }).await?.into_inner())

@@ -164,6 +164,10 @@ impl Log {
     pub async fn remove_node(&self, node: NodeId) -> Result<Removal, LogError> {
         self.refresh_members().await?;
         let controller = self.controller();
+        if controller.map.get().removed.contains_key(&node) {
+            return Ok(Removal { partitions: 0, forced: Vec::new() });
+        }
+
         let members = controller.members.all();
         let ids = controller.members.ids();
         let unreachable: Vec<NodeId> = self.disconnected_peers().into_keys().collect();
@@ -191,6 +195,10 @@ impl Log {
     pub async fn remove_lost_node(&self, node: NodeId) -> Result<Removal, LogError> {
         self.refresh_members().await?;
         let controller = self.controller();
+        if controller.map.get().removed.contains_key(&node) {
+            return Ok(Removal { partitions: 0, forced: Vec::new() });
+        }
+
         let ids = controller.members.ids();
         let is_unreachable = |other: &NodeId| *other != self.node() && !self.peers().is_connected(*other);
         let unreachable: Vec<NodeId> = ids.iter().copied().filter(is_unreachable).collect();

@@ -87,7 +87,12 @@ async fn assert_removed_node_is_harmless(run: &mut Run, id: u64) {
         // Leaderships are balanced at times, too.
         assert!(attempt < 5, "the terms were {before:?}, now {after:?}\n{}", run.cluster.logs());
     }
-    let refused = command(&run.cluster, 1, &["members", "remove", &id.to_string()]);
+
+    for flags in [&[][..], &["--force", "--yes"]] {
+        let repeated = command(&run.cluster, 0, &[&["members", "remove", &id.to_string()], flags].concat());
+        assert!(repeated.contains(&format!("node {id} has left")), "{repeated}");
+    }
+    let refused = command(&run.cluster, 1, &["members", "keep", &id.to_string()]);
     assert!(refused.contains(&format!("node {id} ")) && refused.contains("its id is not used again"), "{refused}");
 }
 

@@ -56,7 +56,7 @@ pub(super) async fn wait(admin: &Admin, id: u64, limit: Option<Duration>) -> Res
         sleep(POLL_INTERVAL).await;
     }
 
-    line.finish();
+    line.clear();
     Ok(())
 }
 

@@ -115,6 +115,13 @@ impl ProgressLine {
         }
     }
 
+    /// Ends the progress without a message.
+    pub(crate) fn clear(&self) {
+        if let Some(bar) = &self.bar {
+            bar.finish_and_clear();
+        }
+    }
+
     /// Ends the progress, because the cluster is ready.
     pub(crate) fn finish(&self) {
         match &self.bar {
