@@ -216,7 +216,15 @@ fn describe_upgrade(cluster: &ClusterStatus) -> Option<String> {
     }
     let unfinalized =
         cluster.pending_protocol().map(|latest| format!("protocol version {latest} waits for `cluster finalize`"));
-    lines.extend(describe_wait(&nodes, "protocol version", |node| node.protocol).or(unfinalized));
+    let outdated = list_nodes(&nodes, |node| (1..cluster.protocol).contains(&node.protocol));
+    if outdated.is_empty() {
+        lines.extend(describe_wait(&nodes, "protocol version", |node| node.protocol).or(unfinalized));
+    } else {
+        lines.push(format!(
+            "protocol version {} is finalized: {outdated} cannot run without an upgrade",
+            cluster.protocol
+        ));
+    }
 
     (!lines.is_empty()).then(|| lines.join("\n"))
 }
@@ -425,6 +433,9 @@ order/1    3     5   0 %     12s, waits: node 5 does not answer";
         let expected = "version 0.1.0: node 2\nversion 0.2.0: node 1, node 5\nseats: event format 2 waits for an upgrade of node 2\n\
              protocol version 5 waits for an upgrade of node 2";
         assert!(to_text(&cluster).contains(expected), "{}", to_text(&cluster));
+
+        cluster.protocol = 5;
+        assert!(to_text(&cluster).contains("protocol version 5 is finalized: node 2 "), "{}", to_text(&cluster));
     }
 
     #[test]

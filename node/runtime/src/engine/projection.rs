@@ -44,6 +44,8 @@ use tokio::sync::watch;
 
 /// How often a node checks whether it has to run a projection.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// For this time after the start of a node, an unavailable source is not a failure.
+const START_TIME: Duration = Duration::from_secs(30);
 /// Pauses after errors.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// Time limit of each call of a projection.
@@ -265,6 +267,7 @@ where
     let errors = metrics::counter!(PROJECTION_ERRORS.name, "projection" => P::NAME);
     services.loops().add_projection(P::NAME, P::Source::NAME);
     async move {
+        let began = world::Instant::now();
         let mut pauses = PAUSES;
         loop {
             // A failing projection leaves the node ready: its services work.
@@ -282,6 +285,11 @@ where
             };
             let error = match world::select2(moved, AssertUnwindSafe(work).catch_unwind()).await {
                 Select2::First(()) => continue,
+                Select2::Second(Ok(Err(error))) if began.elapsed() < START_TIME && is_unavailable(&error) => {
+                    reporter.report(true, format!("waits for its source: {error}"));
+                    sleep(pauses.next_pause()).await;
+                    continue;
+                }
                 Select2::Second(Ok(Err(error))) => with_causes(&*error),
                 Select2::Second(Err(panic)) => format!("it panicked: {}", panic_message(&*panic)),
             };
@@ -293,6 +301,10 @@ where
             sleep(pauses.next_pause()).await;
         }
     }
+}
+
+fn is_unavailable(error: &ProjectionError) -> bool {
+    matches!(error.downcast_ref(), Some(LogError::Unavailable(_) | LogError::NotLeader { .. }))
 }
 
 /// Whether this node has to run the projection now.
