@@ -50,7 +50,7 @@ impl SettingsReader {
     }
 
     /// The addresses on which a joining node listens. Port 0: the node chooses a port when it joins.
-    pub(super) fn listen_newcomer(&self, own: &NodeEntry, join: &JoinConfig) -> Result<Listen, ConfigError> {
+    pub(super) fn listen_newcomer(&mut self, own: &NodeEntry, join: &JoinConfig) -> Result<Listen, ConfigError> {
         let reached = if own.peer.is_empty() { &join.contacts[0] } else { &own.peer };
         if self.is_insecure() || is_loopback(reached) {
             let peer = if own.peer.is_empty() { CHOSEN } else { &own.peer };

@@ -8,7 +8,7 @@ use super::{
 use corduroy_proto::v1::SharedSetting;
 use figment::{Figment, value::Value};
 use serde::de::DeserializeOwned;
-use std::{collections::BTreeMap, fmt::Display, ops::RangeInclusive, path::Path, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, net::SocketAddr, ops::RangeInclusive, path::Path, time::Duration};
 
 /// Reads the settings of a node or an application, and remembers their keys.
 ///
@@ -25,6 +25,8 @@ pub struct SettingsReader {
     /// The keys that should have the same value on all nodes.
     pub(super) shared_keys: Vec<String>,
     secret_keys: Vec<String>,
+    /// The addresses to listen on, by their keys.
+    pub(super) listeners: BTreeMap<String, SocketAddr>,
 }
 
 /// The default and the range of a number, as text.
@@ -54,6 +56,7 @@ impl SettingsReader {
             values: BTreeMap::new(),
             shared_keys: Vec::new(),
             secret_keys: Vec::new(),
+            listeners: BTreeMap::new(),
         };
 
         match flags {
@@ -109,8 +112,8 @@ impl SettingsReader {
     pub(super) fn show(&self, key: &str) -> Option<String> {
         match self.figment.find_value(key) {
             Ok(_) if self.secret_keys.iter().any(|secret| secret == key) => Some("(secret)".into()),
-            Ok(Value::String(_, text)) => Some(text),
-            Ok(value) => serde_json::to_string(&value).ok(),
+            Ok(Value::String(_, text)) => Some(secrets::hide_in_urls(&text)),
+            Ok(value) => serde_json::to_string(&value).ok().map(|json| secrets::hide_in_urls(&json)),
             Err(_) => self.ranges.get(key).map(|number| &number.default).or(self.values.get(key)).cloned(),
         }
     }
@@ -244,7 +247,8 @@ impl SettingsReader {
         // Elements of a list have the source of the list.
         let top = key.split('[').next().unwrap_or(key);
         let origin = self.source_of(top).unwrap_or("default");
-        ConfigError::Value { key: key.into(), value: value.to_string(), origin: origin.into(), problem: problem.into() }
+        let [value, problem] = [value.to_string(), problem.into()].map(|text| secrets::hide_in_urls(&text));
+        ConfigError::Value { key: key.into(), value, origin: origin.into(), problem }
     }
 
     /// Returns the value if it is within the range, and refuses it otherwise.

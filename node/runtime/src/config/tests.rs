@@ -69,6 +69,29 @@ fn ports_follow_the_node_id_unless_given() {
 }
 
 #[test]
+fn two_listeners_cannot_share_a_port() {
+    let (_dir, secured) = secured();
+    for (flags, http) in [(flags(), "127.0.0.1:7002"), (secured, "0.0.0.0:7002")] {
+        let text = format!("listen = {{ http = {http:?}, grpc = \"127.0.0.1:7002\" }}");
+        let refusal = load_file(&text, flags).expect_err(http);
+        assert!(
+            refusal.starts_with("listen.grpc") && refusal.ends_with("has the same port as listen.http"),
+            "{refusal}"
+        );
+    }
+    load_file(r#"listen = { http = "127.0.0.2:7002" }"#, flags()).expect("another address");
+}
+
+#[test]
+fn passwords_in_urls_are_never_shown() {
+    let reader = SettingsReader::new(figment::Figment::from(("own.urls", ["pg://ada:a/b@c@db/x", "http://plain"])));
+    assert_eq!(reader.show("own.urls").expect("it is set"), r#"["pg://(secret)@db/x","http://plain"]"#);
+
+    let refusal = load_file(r#"backup.to = "s3://ada:hunter@bucket/x""#, flags()).expect_err("it has a password");
+    assert!(!refusal.contains("hunter"), "{refusal}");
+}
+
+#[test]
 fn file_accepts_units_and_flags_override_the_file() {
     let text =
         "node_id = 1\nshutdown_timeout = \"3s\"\n[limits]\nrecord = \"512KiB\"\n[timing]\nheartbeat = \"50ms\"\n";

@@ -124,16 +124,16 @@ impl SettingsReader {
         Ok(services)
     }
 
-    pub(super) fn listen(&self, own: &NodeEntry) -> Result<Listen, ConfigError> {
+    pub(super) fn listen(&mut self, own: &NodeEntry) -> Result<Listen, ConfigError> {
         let listed = [(&own.http, HTTP_PORT), (&own.grpc, GRPC_PORT), (&own.peer, PEER_PORT), (&own.admin, ADMIN_PORT)];
         self.listen_or(listed.map(|(listed, port)| self.default_listen(own, listed, port)))
     }
 
     /// The configured addresses, and these defaults for HTTP, gRPC, other nodes and operators.
-    pub(super) fn listen_or(&self, [http, grpc, peer, admin]: [String; 4]) -> Result<Listen, ConfigError> {
-        let given = &self.flags.listen;
-        let address =
-            |key: &str, given: &Option<String>, default: String| self.address(key, given.as_ref().unwrap_or(&default));
+    pub(super) fn listen_or(&mut self, [http, grpc, peer, admin]: [String; 4]) -> Result<Listen, ConfigError> {
+        let given = self.flags.listen.clone();
+        let mut address =
+            |key: &str, given: &Option<String>, default: String| self.listener(key, given.as_ref().unwrap_or(&default));
         Ok(Listen {
             http: address("listen.http", &given.http, http)?,
             grpc: address("listen.grpc", &given.grpc, grpc)?,
@@ -196,7 +196,7 @@ impl SettingsReader {
     /// An address to listen on (`host:port`). Without a cluster key it must be a loopback address. `None`: it is not set, empty or invalid.
     pub fn listen_address(&mut self, key: &str) -> Option<SocketAddr> {
         let text = self.get::<String>(key).filter(|text| !text.is_empty())?;
-        self.address(key, &text).map_err(|error| self.errors.push(error)).ok()
+        self.listener(key, &text).map_err(|error| self.errors.push(error)).ok()
     }
 
     /// An address that clients are told (`host:port`). Its name need not resolve here.
@@ -206,6 +206,19 @@ impl SettingsReader {
             self.refuse(key, format!("{text:?}"), "is not an address that a client can connect to (host:port)");
         }
         Some(text)
+    }
+
+    /// Resolves the host:port of a listener. No other listener may have it.
+    fn listener(&mut self, key: &str, text: &str) -> Result<SocketAddr, ConfigError> {
+        let address = self.address(key, text)?;
+        if let Some((other, _)) =
+            self.listeners.iter().find(|(other, taken)| *other != key && overlap(**taken, address))
+        {
+            return Err(self.wrong(key, format!("{text:?}"), format!("has the same port as {other}")));
+        }
+
+        self.listeners.insert(key.to_owned(), address);
+        Ok(address)
     }
 
     /// Resolves host:port. Without a cluster key it must be a loopback address.
@@ -221,6 +234,12 @@ impl SettingsReader {
         }
         Ok(address)
     }
+}
+
+/// Whether two listeners cannot both be open. With port 0, each gets a free one.
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let has_wildcard = one.is_ipv4() == other.is_ipv4() && (one.ip().is_unspecified() || other.ip().is_unspecified());
+    one.port() != 0 && one.port() == other.port() && (one.ip() == other.ip() || has_wildcard)
 }
 
 /// The host to listen on, for a node that is reached at `address`. A name may have addresses of either family, and may not resolve yet.
