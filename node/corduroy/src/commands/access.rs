@@ -33,7 +33,7 @@ Rules:
   read:NAME, write:NAME   a topic or service; `*` at the end matches any rest
   read:SERVICE/TENANT     likewise write: only one tenant, through routes that serve tenants
   cursor:NAME             use the cursors and groups NAME and NAME/...; not needed for one's own name
-  operate                 list, retry and discard dead letters; list timers and webhooks. Their keys and data need read:NAME
+  operate                 handle dead letters and timers, pause services, skip events, list webhooks. Keys and data need read:NAME
   metrics                 metrics, and details of health checks
   admin                   everything, including topics and credentials
 

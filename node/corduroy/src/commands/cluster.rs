@@ -64,7 +64,8 @@ enum Command {
     /// End an upgrade: let the cluster use the formats of the new release.
     ///
     /// Until this command, nodes of a new release of Corduroy write only what the previous release can read, so you can go back. After it,
-    /// the previous release refuses the data and all later backups. All nodes must run the new release, and must answer. Take a backup first.
+    /// the previous release refuses the data and all later backups. All nodes must run the new release, and must answer. First make a single
+    /// backup in a new place: the previous release may be unable to read a continuous backup afterwards.
     ///
     /// JSON: {"previous","protocol"}: the protocol version before and after.
     Finalize {
