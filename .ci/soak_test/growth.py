@@ -1,6 +1,6 @@
 """Samples what the nodes and the backup use, and compares it with the data that they keep. All sizes are in bytes.
 
-The bounds have large constants, so a slow leak stays below them. The slopes of the node that stays up are there to show one.
+The bounds of the book have large constants, so a slow leak stays below them. `check_leak` looks for one in the node that stays up.
 """
 import contextlib
 import http.client
@@ -21,6 +21,10 @@ CLICK_RATE = Clicks.per_second * Clicks.SIZE
 HOT_TAIL = 16 * MIB
 # The book has no bound for open files. A node needs about 50 here, beside the files of its log.
 OPEN_FILES = 200
+# Seconds in which the allocator and the buffers of a new process reach their size.
+WARM_UP = 600
+# Growth of memory that kept data need not explain: what the allocator holds varies by about this much.
+MEMORY_NOISE = 16 * MIB
 
 
 def disk_usage(directory):
@@ -113,6 +117,25 @@ class Monitor:
         summary = ", ".join(f"{name} {share:.0%} at {at:.0f} s" for name, (share, at) in peaks.items())
         assert all(share <= 1 for share, _ in peaks.values()), f"a bound was exceeded: {summary}"
         return f"the largest shares of the bounds were {summary}"
+
+    def check_leak(self):
+        """Compares the medians of the first and the last fifth of the time in which one node stayed up, after its warm-up."""
+        steady = self.report["steady"]
+        if steady["to"] - steady["from"] < 2 * WARM_UP:
+            return f"NOT RUN: no node stayed up for {2 * WARM_UP // 60} minutes"
+        samples = [sample for sample in self.samples if steady["from"] + WARM_UP <= sample["at"] <= steady["to"]]
+        first, last = samples[: len(samples) // 5], samples[-(len(samples) // 5) :]
+
+        def growth(value_of):
+            return statistics.median(map(value_of, last)) - statistics.median(map(value_of, first))
+
+        memory = growth(lambda sample: sample["nodes"][str(steady["node"])]["memory"])
+        kept = growth(lambda sample: sample["kept"]["cacheable"])
+        minutes = growth(lambda sample: sample["at"]) / 60
+        summary = f"in {minutes:.0f} minutes, memory grew by {memory / 1e6:.1f} MB, and the data that a node may cache by {kept / 1e6:.1f} MB"
+        # Small entries and decoded states take about twice their size on disk.
+        assert memory <= 2 * max(kept, 0) + MEMORY_NOISE, summary
+        return summary
 
     def report_slopes(self):
         """Prints the growth per hour while one node stayed up. Caches fill at first, so the second half has its own column."""
