@@ -1,7 +1,7 @@
 //! A rolling restart of this build, and a rolling upgrade between two builds: forward, back and forward again, with a cluster key and
 //! under checkouts.
 //!
-//! `.ci/nightly upgrade` makes the other build, and names it in `CORDUROY_OTHER_BUILD`.
+//! `.ci/nightly upgrade last_release` makes the other build, and names it in `CORDUROY_OTHER_BUILD`.
 use super::{
     run as command,
     sample::{self, EVERYTHING, Sample},
