@@ -4,13 +4,26 @@
 use corduroy_tls::{KeyError, check_private};
 use std::{fs, path::Path};
 
-/// Hides the user and password of each URL in a text. The URLs may be invalid, so they are not parsed.
+/// Hides the user, the password and the query of each URL in a text. The URLs may be invalid, so they are not parsed.
 pub(super) fn hide_in_urls(text: &str) -> String {
-    let hide = |(index, part): (usize, &str)| match part.split(' ').next().and_then(|url| url.rfind('@')) {
-        Some(at) if index > 0 => format!("(secret){}", &part[at..]),
-        _ => part.to_owned(),
-    };
+    let hide = |(index, part): (usize, &str)| if index == 0 { part.to_owned() } else { hide_after_scheme(part) };
     Vec::from_iter(text.split("://").enumerate().map(hide)).join("://")
+}
+
+/// Hides the secrets of one URL. The text begins after its `://`, and may go on after its end.
+fn hide_after_scheme(text: &str) -> String {
+    let word = text.split(' ').next().unwrap_or(text);
+    let host = word.rfind('@').unwrap_or(0);
+    let end = word[host..].find('"').map_or(word.len(), |quote| host + quote);
+    let credentials = if host > 0 { "(secret)" } else { "" };
+
+    let shown = match word[..end].find('?') {
+        None => format!("{credentials}{}", &word[host..end]),
+        Some(query) if query >= host => format!("{credentials}{}?(secret)", &word[host..query]),
+        // Either the password has a `?`, or the query has an `@`.
+        Some(_) => "(secret)".to_owned(),
+    };
+    shown + &text[end..]
 }
 
 /// Says why secrets from this source are refused, and what to do. `file`: the configuration file, or `None` for the environment.
