@@ -1,6 +1,6 @@
 //! Lists that a client reads one page at a time, with the parameters `limit` and `after` and the header `Link`.
 use super::{Json, Problem, Query};
-use crate::service::{Page, Storable};
+use crate::service::{Page, Row, Storable};
 use axum::{
     extract::FromRequestParts,
     http::{Uri, header, request::Parts},
@@ -89,6 +89,9 @@ impl Paging {
     /// Fills the page with the rows that `keep` accepts. `fetch` reads rows by key: it gets the key to begin after, and a
     /// number of rows. After two seconds or 2 MiB the page ends early, so it can be empty and still have a next one.
     ///
+    /// A page that runs out of time links to the last key that was read, even if `keep` has rejected its row. So if keys are
+    /// secret, as those of another tenant may be, limit `fetch` to a prefix.
+    ///
     /// # Errors
     /// Those of `fetch`.
     pub async fn fill<T: Storable, F>(
@@ -100,7 +103,7 @@ impl Paging {
         F: Future<Output = Result<Page<T>, Problem>>,
     {
         let began = Instant::now();
-        let mut rows = Vec::new();
+        let mut rows = Vec::<Row<T>>::new();
         let mut bytes = 0;
         let mut after = self.after.clone();
 
@@ -109,10 +112,9 @@ impl Paging {
             let fetched = fetch(after.clone(), (self.limit + 1).min(CHUNK_ROWS)).await?;
             for row in fetched.rows.into_iter().filter(|row| keep(&row.state)) {
                 if rows.len() == self.limit as usize || bytes >= MAX_BYTES {
-                    return Ok(Page { rows, next: Some(after) });
+                    return Ok(Page { next: rows.last().map(|last| last.key.clone()), rows });
                 }
                 bytes += row.state.to_stored().map_or(0, |stored| stored.len());
-                after.clone_from(&row.key);
                 rows.push(row);
             }
 
@@ -145,7 +147,6 @@ pub fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::Row;
     use futures::future;
     use std::collections::BTreeSet;
 
@@ -180,6 +181,15 @@ mod tests {
             let expected: Vec<u32> = (0..2500).chain([5000]).filter(|row| row % 2 == 0).collect();
             assert_eq!(seen, expected, "{limit} at a time");
         }
+    }
+
+    #[tokio::test]
+    async fn link_of_a_full_page_has_no_key_of_a_filtered_row() {
+        let partition = (0..100).collect();
+        let fetch = |after: String, limit| future::ok(scan(&partition, &after, limit));
+
+        let page = paging(2, "").fill(fetch, |row| row % 10 == 0).await.expect("fetch does not fail");
+        assert_eq!(page.next.as_deref(), Some("0010"));
     }
 
     #[tokio::test]
