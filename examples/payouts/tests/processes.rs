@@ -145,6 +145,7 @@ async fn payout_has_one_transfer_although_all_nodes_die_in_each_step() -> Result
     outside.open.send_replace("risk");
     operator_cancels_a_waiting_run(&test).await;
     operator_finds_a_refused_run(&test).await;
+    cancelled_effect_is_redriven_only_on_request(&test, &outside).await;
     test.cluster.stop().await;
     Ok(())
 }
@@ -182,4 +183,22 @@ async fn operator_finds_a_refused_run(test: &Test) {
     let story = test.command("why payouts/p3").await;
     let refused = story.lines().find(|line| line.ends_with("accounts/ada: ReplySent; refuses: insufficient-funds"));
     assert!(refused.is_some_and(|line| line.starts_with('!')), "{story}");
+}
+
+async fn cancelled_effect_is_redriven_only_on_request(test: &Test, outside: &Outside) {
+    outside.open.send_replace("");
+    test.ask("/payouts/p4", Some(json!({ "account": "ada", "amount": 1500 }))).await;
+    test.until_waiting_for("p4", "check-risk").await;
+
+    let timers = test.ask("/_corduroy/timers?service=payouts", None).await;
+    let effect = timers.as_array().unwrap().iter().find(|timer| timer["kind"] == "effect").unwrap();
+    test.command(&format!("timers cancel {} --reason fraud --yes", effect["id"].as_str().unwrap())).await;
+    outside.open.send_replace("risk");
+
+    test.command("dead-letters redrive --service payouts").await;
+    let letters = test.ask("/_corduroy/dead-letters", None).await;
+    assert_eq!((&letters[0]["reason"], &letters[0]["tries"]), (&json!("cancelled"), &json!(1)), "{letters}");
+
+    test.command("dead-letters redrive --reason cancelled").await;
+    test.until_waiting_for("p4", "signal").await;
 }
