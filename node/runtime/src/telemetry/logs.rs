@@ -13,8 +13,9 @@ use crate::{
 use std::{io::IsTerminal as _, sync::OnceLock};
 use tracing_subscriber::{EnvFilter, Layer as _, fmt::layer, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
-/// The default filter. While a node is down, openraft warns about each heartbeat.
-pub const DEFAULT_FILTER: &str = "info,openraft=error";
+/// The default filter. While a node is down, openraft warns about each heartbeat. Its module `raft` logs the errors that it
+/// returns to us, even those of a clean shutdown.
+pub const DEFAULT_FILTER: &str = "info,openraft=error,openraft::raft=off";
 
 /// The log file of this process.
 static FILE: OnceLock<OpenLogFile> = OnceLock::new();
