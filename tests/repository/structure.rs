@@ -2,17 +2,25 @@
 use super::tidy::Repository;
 use std::{collections::BTreeSet, process::Command};
 
-/// All crates that are built for some packages, or for their tests.
-fn crates_of(packages: &[&str], edges: &str) -> BTreeSet<String> {
+/// The crates that `cargo tree` lists with these arguments, each with its features.
+///
+/// Do not turn on features that `cargo test` leaves off. A new machine has not downloaded their crates.
+fn crates_with_features(arguments: &str) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["tree", "--offline", "--all-features", "--prefix", "none", "--edges", edges]);
-    cargo.args(packages.iter().flat_map(|package| ["--package", package]));
-    let output = cargo.output().unwrap();
+    cargo.args(["tree", "--offline", "--prefix", "none", "--format", "{p} [{f}]"]).args(arguments.split(' '));
+    let output = cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     let tree = String::from_utf8(output.stdout).unwrap();
-    tree.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
+/// The names of the crates that `cargo tree` lists with these arguments.
+fn crates_of(arguments: &str) -> BTreeSet<String> {
+    crates_with_features(arguments).iter().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+}
+
+/// `no_library_names_the_shop_or_its_services` also finds an optional dependency.
 #[test]
 fn no_library_depends_on_the_shop() {
     let libraries = [
@@ -27,7 +35,10 @@ fn no_library_depends_on_the_shop() {
         "corduroy-workflows",
         "counter",
     ];
-    let has_shop = |packages: &[&str]| crates_of(packages, "normal,build,dev").iter().any(|name| name.contains("shop"));
+    let has_shop = |packages: &[&str]| {
+        let crates = crates_of(&format!("--edges normal,build,dev -p {}", packages.join(" -p ")));
+        crates.iter().any(|name| name.contains("shop"))
+    };
     assert!(has_shop(&["loyalty"]));
     assert!(!has_shop(&libraries), "cargo tree --invert corduroy-shop shows which one does");
 }
@@ -76,8 +87,8 @@ fn no_library_names_the_shop_or_its_services() {
 
 #[test]
 fn program_without_the_feature_compiles_nothing_of_kafka() {
-    let without = crates_of(&["counter"], "normal,build");
-    let with = crates_of(&["corduroy-shop"], "normal,build");
+    let without = crates_of("-p counter --edges normal,build --all-features");
+    let with = crates_of("-p corduroy-shop --edges normal,build");
     for name in ["corduroy-kafka", "flate2", "lz4_flex", "ruzstd", "snap"] {
         assert!(with.contains(name) && !without.contains(name), "{name}");
     }
@@ -85,22 +96,11 @@ fn program_without_the_feature_compiles_nothing_of_kafka() {
 
 #[test]
 fn log_is_built_without_grpc_and_http() {
-    let of_log = crates_of(&["corduroy-log"], "normal,build");
-    let of_node = crates_of(&["corduroy-runtime"], "normal,build");
+    let of_log = crates_of("-p corduroy-log --edges normal,build --all-features");
+    let of_node = crates_of("-p corduroy-runtime --edges normal,build");
     for name in ["tonic", "hyper", "axum"] {
         assert!(of_node.contains(name) && !of_log.contains(name), "{name}");
     }
-}
-
-/// The crates that `cargo tree` lists with these arguments, each with its features.
-fn crates_with_features(arguments: &str) -> BTreeSet<String> {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["tree", "--offline", "--prefix", "none", "--format", "{p} [{f}]"]).args(arguments.split(' '));
-    let output = cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-
-    let tree = String::from_utf8(output.stdout).unwrap();
-    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
 /// A crate that gets other features is compiled again, and so is everything above it.
