@@ -195,10 +195,10 @@ async fn cancelled_effect_is_redriven_only_on_request(test: &Test, outside: &Out
     test.command(&format!("timers cancel {} --reason fraud --yes", effect["id"].as_str().unwrap())).await;
     outside.open.send_replace("risk");
 
-    test.command("dead-letters redrive --service payouts").await;
-    let letters = test.ask("/_corduroy/dead-letters", None).await;
-    assert_eq!((&letters[0]["reason"], &letters[0]["tries"]), (&json!("cancelled"), &json!(1)), "{letters}");
-
-    test.command("dead-letters redrive --reason cancelled").await;
+    for (filter, queued) in [("--service payouts", 0), ("--reason cancelled", 1)] {
+        let output = test.command(&format!("dead-letters redrive {filter} --format json")).await;
+        let result: Value = serde_json::from_str(output.lines().next().unwrap()).unwrap();
+        assert_eq!(result, json!({ "redriven": 0, "queued": queued, "failed": 0 }), "{filter}: {output}");
+    }
     test.until_waiting_for("p4", "signal").await;
 }
