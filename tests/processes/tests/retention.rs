@@ -75,12 +75,16 @@ async fn topic_stays_within_twice_its_retention_under_load() {
             cluster.wait_until("the others have less than node 3 has missed", is_purged).await;
             cluster.node(3).start();
         }
-        let records = (end..end + 4).map(|offset| numbered(offset, RECORD)).collect();
-        match client.append_if(TOPIC, 0, end, records).await {
-            // An earlier attempt has taken effect.
-            Ok(_) | Err(Error::OffsetMismatch { .. }) => end += 4,
-            Err(error) => assert!(began.elapsed() < duration + TEST_TIMEOUT, "{error}\n{}", cluster.logs()),
-        }
+        let append = async || {
+            let records = (end..end + 4).map(|offset| numbered(offset, RECORD)).collect();
+            match client.append_if(TOPIC, 0, end, records).await {
+                // An earlier attempt has taken effect.
+                Ok(_) | Err(Error::OffsetMismatch { .. }) => Ok(()),
+                Err(error) => Err(error.to_string()),
+            }
+        };
+        cluster.wait_until("an acknowledgement", append).await;
+        end += 4;
         largest = sizes(&cluster).into_iter().fold(largest, u64::max);
         sleep(duration.mul_f64(end as f64 / total as f64).saturating_sub(began.elapsed())).await;
     }
