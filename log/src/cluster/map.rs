@@ -130,20 +130,29 @@ impl Map {
         // Ids start at 1: topic 0 is `_cluster`.
         let id = u32::try_from(offset + 1).expect("the cluster map has fewer than 2^32 changes");
 
-        // A partition that was placed on a node that has left since might never start.
-        let mut replicas = topic.partitions.iter().flat_map(|placed| &placed.replicas);
-        if !replicas.any(|node| self.removed.contains_key(node)) {
-            self.topics.entry(topic.name.clone()).or_insert_with(|| TopicPlan::new(id, topic));
+        let name = topic.name.clone();
+        let topic = TopicPlan::new(id, topic);
+
+        // A partition that was placed on a node that has left since might never start. If the node is still leaving, another one
+        // must be able to take its replica.
+        let has_spare = self.possible_replicas(&topic) >= topic.replication;
+        let is_lost =
+            |node: &NodeId| self.removed.contains_key(node) || (self.departing.contains_key(node) && !has_spare);
+        if !topic.partitions.iter().flat_map(|plan| &plan.replicas).any(is_lost) {
+            self.topics.entry(name).or_insert(topic);
         }
     }
 
     fn alter_topic(&mut self, altered: pb::TopicAltered) {
         let pb::TopicAltered { name, topic_id, replication, retention, alterations, is_paused, kafka } = altered;
+        // A node may have begun to leave since the proposal.
+        let possible = 1..=self.topics.get(&name).map_or(0, |topic| self.possible_replicas(topic));
+
         if let Some(topic) = self.topics.get_mut(&name).filter(|topic| topic.id == topic_id)
             && alterations.is_none_or(|seen| seen == topic.alterations)
         {
             topic.alterations = topic.alterations.wrapping_add(1);
-            topic.replication = if replication > 0 { replication } else { topic.replication };
+            topic.replication = if possible.contains(&replication) { replication } else { topic.replication };
             topic.retention = retention.map_or(topic.retention, Into::into);
             topic.is_paused = is_paused.unwrap_or(topic.is_paused);
             topic.kafka = kafka.unwrap_or(topic.kafka);
@@ -231,13 +240,16 @@ impl Map {
         self.nodes.insert(node.id, node);
     }
 
-    /// Whether an operator may remove a node: one at a time, and never the last one. Checked here, too, because two removals
-    /// may be proposed at the same time.
+    /// Whether an operator may remove a node: one at a time, never the last one, and none that a topic needs for its replication.
+    /// Checked here, too, because another removal or more replicas may be proposed at the same time.
     fn can_leave(&self, node: NodeId) -> bool {
         let mut others = self.nodes.keys().filter(|other| **other != node);
+        let needs_node =
+            |topic: &TopicPlan| self.may_host(topic, node) && self.possible_replicas(topic) <= topic.replication;
         self.stays(node)
             && others.any(|other| self.stays(*other))
             && !self.departing.values().any(|departure| *departure == Departure::Leaving)
+            && !self.topics.values().any(needs_node)
     }
 
     fn remove(&mut self, node: NodeId, time: Timestamp) {
@@ -318,6 +330,11 @@ impl Map {
             None => !known.incarnation.is_empty(),
         };
         self.stays(node) && self.nodes.get(&node).is_some_and(runs)
+    }
+
+    /// Number of nodes that may get a replica of a topic.
+    pub(crate) fn possible_replicas(&self, topic: &TopicPlan) -> u32 {
+        self.nodes.keys().filter(|node| self.may_host(topic, **node)).count() as u32
     }
 
     /// Whether a node has announced its services, and the service of the topic is not among them.

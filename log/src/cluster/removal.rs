@@ -52,13 +52,14 @@ pub(crate) fn check_removal(
 
 const START_ANOTHER: &str = "Start another one first (`corduroy node --join ...`)";
 
-/// Checks that the other nodes can hold all replicas of the topics on `node`.
+/// Checks that the other nodes can hold all replicas of the topics that `node` has or may get.
 fn check_topics(map: &Map, others: &[NodeId], node: NodeId) -> Result<(), LogError> {
     let mut reasons = Vec::new();
     let mut commands = Vec::new();
     for (name, topic) in &map.topics {
         let left = others.iter().filter(|other| map.may_host(topic, **other)).count();
-        let is_host = topic.partitions.iter().any(|plan| plan.hosts.contains(&node));
+        // After a change of the replication, the node may not have its replicas yet.
+        let is_host = map.may_host(topic, node) || topic.partitions.iter().any(|plan| plan.hosts.contains(&node));
         let needed = needed_replicas(topic);
         if !is_host || left >= needed {
             continue;
@@ -300,6 +301,15 @@ mod tests {
         let refused = check_removal(&map, &[1, 2, 3], &[], 2).unwrap_err().to_string();
         assert!(refused.contains("order needs 3 replicas, and 2 nodes would be left"), "{refused}");
         assert_eq!(check_removal(&map, &[1, 2, 3, 4], &[], 4), Ok(2), "`seats` has two replicas");
+    }
+
+    #[test]
+    fn node_that_is_about_to_get_a_replica_cannot_be_removed() {
+        let mut map = map();
+        map.topics.remove("seats");
+        map.topics.get_mut("order").unwrap().replication = 4;
+        let refused = check_removal(&map, &[1, 2, 3, 4], &[], 4).unwrap_err().to_string();
+        assert!(refused.contains("order needs 4 replicas, and 3 nodes would be left"), "{refused}");
     }
 
     #[test]

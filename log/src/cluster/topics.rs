@@ -72,8 +72,8 @@ impl Controller {
         let map = self.map.get();
         match map.topics.get(&new.name) {
             Some(plan) if plan.request == request => Ok(topic(&map, &new.name, plan)),
-            None if nodes.iter().any(|node| map.removed.contains_key(node)) => {
-                let text = format!("topic {:?} was not created, because a node has just left: try again", new.name);
+            None if nodes.iter().any(|node| map.removed.contains_key(node) || map.departing.contains_key(node)) => {
+                let text = format!("topic {:?} was not created, because a node was just removed: try again", new.name);
                 Err(LogError::Unavailable(text))
             }
             _ => Err(LogError::TopicExists(new.name)),
@@ -135,19 +135,27 @@ impl Controller {
     /// removes the replicas.
     pub(crate) async fn set_replication(&self, name: &str, replication: u32) -> Result<Topic, LogError> {
         self.topic_id(name)?;
-
-        let unknown = || LogError::UnknownTopic(name.into());
-        let nodes = self.members.staying();
-        {
-            let map = self.map.get();
-            let plan = map.topics.get(name).ok_or_else(unknown)?;
-            let partitions = plan.partitions.len() as u32;
-            let service = plan.service.clone();
-            let wanted = NewTopic { replication: Some(replication), service, ..NewTopic::new(name, partitions) };
-            candidates(&wanted, &nodes, &map.nodes)?;
-        }
-
+        self.check_replication(name, replication)?;
         self.alter(name, pb::TopicAltered { replication, ..Default::default() }).await
+    }
+
+    /// Checks that there is a node for each replica, according to this node's map.
+    fn check_replication(&self, name: &str, replication: u32) -> Result<(), LogError> {
+        let nodes = self.members.staying();
+        let map = self.map.get();
+        let plan = map.topics.get(name).ok_or_else(|| LogError::UnknownTopic(name.into()))?;
+
+        let partitions = plan.partitions.len() as u32;
+        let service = plan.service.clone();
+        let wanted = NewTopic { replication: Some(replication), service, ..NewTopic::new(name, partitions) };
+        candidates(&wanted, &nodes, &map.nodes)?;
+
+        if map.possible_replicas(plan) < replication {
+            return Err(LogError::Unavailable(format!(
+                "topic {name:?}: some nodes have not registered yet; start them"
+            )));
+        }
+        Ok(())
     }
 
     /// Changes which records a topic keeps. Returns when this node has applied it.
@@ -203,6 +211,12 @@ impl Controller {
             let has_kafka = kafka.is_none_or(|wanted| plan.kafka == wanted);
             if has_retention && has_pause && has_kafka && [0, plan.replication].contains(&replication) {
                 return Ok(topic(&map, name, plan));
+            }
+            drop(map);
+
+            if replication > 0 {
+                // A node may have begun to leave just before the event.
+                self.check_replication(name, replication)?;
             }
             if began.elapsed() > LOOKUP_TIME {
                 return Err(LogError::Invalid(format!(

@@ -184,7 +184,7 @@ impl Log {
         if map.departing.contains_key(&node) || map.removed.contains_key(&node) {
             return Ok(Removal { partitions, forced: Vec::new() });
         }
-        Err(LogError::Unavailable("another node leaves, too: try again".into()))
+        Err(LogError::Unavailable("the nodes or the topics have just changed: try again".into()))
     }
 
     /// As [`Log::remove_node`], for a node that is lost for good. **This can lose acknowledged records**: partitions that

@@ -119,6 +119,11 @@ fn removed(id: NodeId) -> Event {
     Event::NodeRemoved(pb::NodeRemoved { id, time: 7 })
 }
 
+/// Another replication for the topic that was created at offset 3.
+fn altered(name: &str, replication: u32) -> Event {
+    Event::TopicAltered(pb::TopicAltered { name: name.into(), topic_id: 4, replication, ..Default::default() })
+}
+
 /// A plan for the only partition of the topic that was created at offset 3.
 fn planned(replicas: &[NodeId], replaces: Offset) -> Event {
     Event::PartitionPlanned(pb::PartitionPlanned { topic_id: 4, partition: 0, replicas: replicas.to_vec(), replaces })
@@ -163,7 +168,7 @@ fn first_registration_replaces_placeholder() {
 
 #[test]
 fn newcomer_replaces_member_only_once() {
-    let map = map_after([leaves(3), joined("four", 3), joined("five", 3), leaves(3)]);
+    let map = map_after([altered("order", 2), leaves(3), joined("four", 3), joined("five", 3), leaves(3)]);
     assert_eq!(map.departing, BTreeMap::from([(3, Departure::Replaced(4))]));
     let map = map_after([joined("four", 3), Event::NodeStays(pb::NodeStays { id: 3 })]);
     assert_eq!(map.departing, BTreeMap::from([(3, Departure::Replaced(4))]), "its address is in use");
@@ -172,8 +177,9 @@ fn newcomer_replaces_member_only_once() {
 #[test]
 fn nodes_leave_one_at_a_time_and_never_all() {
     let stays = |id| Event::NodeStays(pb::NodeStays { id });
-    assert_eq!(map_after([leaves(1), leaves(2), leaves(9)]).departing, BTreeMap::from([(1, Departure::Leaving)]));
-    let map = map_after([leaves(1), stays(2), stays(1), leaves(2)]);
+    let map = map_after([altered("order", 1), leaves(1), leaves(2), leaves(9)]);
+    assert_eq!(map.departing, BTreeMap::from([(1, Departure::Leaving)]));
+    let map = map_after([altered("order", 1), leaves(1), stays(2), stays(1), leaves(2)]);
     assert_eq!(map.departing, BTreeMap::from([(2, Departure::Leaving)]));
     let mut map = Map::default();
     map.apply(0, registered(1, "one", "a:1"));
@@ -236,12 +242,32 @@ fn topic_on_removed_node_is_not_created() {
 
 #[test]
 fn replication_of_topic_is_altered() {
-    let topic_id = map_after([]).topics["order"].id;
-    let altered = |name: &str, replication| {
-        Event::TopicAltered(pb::TopicAltered { name: name.into(), topic_id, replication, ..Default::default() })
-    };
     let map = map_after([altered("order", 2), altered("order", 0), altered("seats", 1)]);
     assert_eq!((map.topics["order"].replication, map.topics.len()), (2, 1));
+}
+
+/// Each row: events after node 4 has joined, then whether it stays, and the replication of all topics.
+#[test]
+fn first_of_removal_and_request_for_replicas_wins() {
+    let wide = |replication| {
+        let partitions = vec![pb::PartitionPlacement { replicas: vec![1, 2, 3, 4] }];
+        Event::TopicCreated(pb::TopicCreated { name: "wide".into(), replication, partitions, ..Default::default() })
+    };
+    for (events, stays, replications) in [
+        (vec![altered("order", 4), leaves(4)], true, &[4][..]),
+        (vec![leaves(4), altered("order", 4)], false, &[3]),
+        (vec![leaves(4), removed(4), altered("order", 4)], false, &[3]),
+        (vec![wide(4), leaves(4)], true, &[3, 4]),
+        (vec![leaves(4), wide(4)], false, &[3]),
+        // Another node can take the replica, or the topic asks for no certain number.
+        (vec![joined("five", 0), altered("order", 4), leaves(4)], false, &[4]),
+        (vec![joined("five", 0), leaves(4), wide(4)], false, &[3, 4]),
+        (vec![leaves(4), wide(0)], false, &[3, 0]),
+    ] {
+        let map = map_after([joined("four", 0)].into_iter().chain(events.clone()));
+        let found: Vec<u32> = map.topics.values().map(|topic| topic.replication).collect();
+        assert_eq!((map.stays(4), &found[..]), (stays, replications), "{events:?}");
+    }
 }
 
 #[test]

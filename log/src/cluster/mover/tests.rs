@@ -10,7 +10,7 @@ use crate::{
 };
 use corduroy_proto::v1::{PartitionPlanned, cluster_event::Event};
 use futures::future::{join, join_all, select};
-use std::{cell::Cell, pin::pin, time::Duration};
+use std::{cell::Cell, collections::BTreeSet, pin::pin, time::Duration};
 
 /// Time for all nodes to apply a change of the map.
 const SOON: Duration = Duration::from_millis(500);
@@ -242,4 +242,35 @@ fn node_with_wrong_clock_gets_a_replica() {
         sim.sleep(Duration::from_secs(5)).await;
         assert_eq!(count(&cluster, spare, 10).await, 10);
     });
+}
+
+/// Removes one of four nodes while another node asks for four replicas. Returns which of the two requests were accepted.
+async fn race_with_removal(sim: &Sim, topic: &'static str, delays: [u64; 2]) -> [bool; 2] {
+    let (cluster, replicas, spare) = start(sim, 3, 0).await;
+    let [removal_delay, request_delay] = delays.map(Duration::from_millis);
+
+    let removal = cluster.on(replicas[0], async move |log: Log| {
+        world::sleep(removal_delay).await;
+        log.remove_node(spare).await.is_ok()
+    });
+    let request = cluster.on(replicas[1], async move |log: Log| {
+        world::sleep(request_delay).await;
+        match log.topic(topic) {
+            Some(_) => log.set_replication(topic, 4).await.is_ok(),
+            None => log.create_topic(NewTopic { replication: Some(4), ..NewTopic::new(topic, 1) }).await.is_ok(),
+        }
+    });
+    <[_; 2]>::from(join(removal, request).await).map(|is_accepted| is_accepted.expect("the node lives"))
+}
+
+#[test]
+fn removal_and_request_for_its_replica_are_not_both_accepted() {
+    for topic in ["order", "new"] {
+        let mut outcomes = BTreeSet::new();
+        for delays in [[100, 0], [0, 0], [0, 2], [0, 4], [0, 100]] {
+            let sim = Sim::seed(37);
+            outcomes.insert(sim.run(race_with_removal(&sim, topic, delays)));
+        }
+        assert_eq!(outcomes, BTreeSet::from([[true, false], [false, true]]), "{topic}");
+    }
 }
