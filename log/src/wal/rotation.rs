@@ -49,7 +49,8 @@ impl Writer {
         let at = self.tail.at;
         let end = at.offset + BATCH_HEADER_LEN + frame_len(payload.len() as u64);
         if end > self.capacity {
-            self.retry_until_space(|writer| writer.file.allocate(end)).await?;
+            let grow = |writer: &mut Self| writer.shared.supply.grow(&writer.shared.segments, &*writer.file, end);
+            self.retry_until_space(grow).await?;
             self.capacity = end;
         }
 

@@ -273,6 +273,15 @@ impl Supply {
         }
     }
 
+    /// Extends a segment to `len` bytes. Deletes a preallocated file if that is needed.
+    pub(super) fn grow(&self, segments: &Segments, segment: &dyn DiskFile, len: u64) -> io::Result<()> {
+        match segment.allocate(len) {
+            Err(error) if is_out_of_space(&error) => self.release(segments)?,
+            grown => return grown,
+        }
+        segment.allocate(len)
+    }
+
     /// Measures the free space, and returns half of it as the length of a segment, between `least` and `usual`.
     fn affordable_len(&self, segments: &Segments, least: u64, usual: u64) -> u64 {
         self.options.map_or(usual, |_| round_up(self.measure(segments).free / 2).clamp(least, usual))

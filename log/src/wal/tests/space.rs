@@ -1,8 +1,10 @@
 //! Full disks and preallocated files.
 use super::*;
 use crate::{
+    id::PartitionId,
     testing::{DiskCall, DiskError, DiskFailure, Sim},
     wal::{Identity, Space, WalOptions, supply::CHECK_INTERVAL},
+    world,
 };
 use std::{
     io,
@@ -303,5 +305,24 @@ fn segments_are_deleted_on_a_full_disk_although_the_manifest_grows() {
         sim.sleep(LONG).await;
         assert_eq!(sim.halted(1), None);
         assert!(wal.stats().deleted_segments > 105 && names(&sim).len() < 120, "{:?}", names(&sim));
+    });
+}
+
+/// The footer of a segment with many partitions is longer than the room that is kept for it.
+#[test]
+fn segment_grows_for_its_footer_on_a_full_disk() {
+    let sim = Sim::seed(9);
+    sim.run(async {
+        let wal = opened(&sim).await;
+        sim.sleep(CHECK_INTERVAL).await;
+        sim.set_disk_capacity(1, Some(sim.disk_used(1)));
+
+        let mut partitions = (0..).map(|number| wal.partition(PartitionId::new(1, number)));
+        while wal.stats().segment == 1 {
+            let appended = append(&partitions.next().unwrap(), vec![payload_entry(1, 0, "x")]);
+            world::timeout(LONG, appended).await.expect("the reserve has space for the footer").unwrap();
+        }
+        let first = read_file(&sim.env(1).disk, &Path::new(DIR).join("wal/00000000000000000001.seg"));
+        assert!(first.len() as u64 > SEGMENT && !names(&sim).contains(&"reserve".into()), "{:?}", names(&sim));
     });
 }
