@@ -39,6 +39,8 @@ async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     };
     start(&mut cluster);
     cluster.create_topic(3).await;
+    // The counter reads this topic. Without it, an alert would fire all the time.
+    cluster.admin().create_topic("additions", 1, None).await.unwrap();
     let token = cluster.admin().create_access("prometheus", &["metrics".into()], None).await.unwrap().token;
     let prometheus = Prometheus::start(&cluster, token.as_str());
     let fires = async |alert: &str| {
