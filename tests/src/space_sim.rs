@@ -493,7 +493,15 @@ impl<'a> Run<'a> {
             self.services.restart(1).await;
         }
         self.sim.sleep(3 * SECOND).await;
-        ensure(!(1..=nodes).all(|node| self.has_space(node)), "a small disk fills up")
+
+        // Expired clicks may have made some room again, but not for the records that the node has refused.
+        let bulk_bytes = |node| Some(self.logs.log(node)?.partition("bulk", 0).ok()?.log_bytes());
+        let missed = |node| (1..=3).filter_map(bulk_bytes).max().unwrap_or(0) - bulk_bytes(node).unwrap_or(0);
+        let lacks_room = |node| self.logs.log(node).is_some_and(|log| log.disk_space().free < missed(node));
+        ensure(
+            (1..=nodes).any(|node| !self.has_space(node) || lacks_room(node)),
+            format!("a small disk fills up: none has{}", self.describe()),
+        )
     }
 
     async fn free_disks(&self, remedy: Option<Retention>) -> Result<(), String> {
