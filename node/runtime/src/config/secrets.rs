@@ -12,14 +12,14 @@ pub(super) fn hide_in_urls(text: &str) -> String {
 
 /// Hides the secrets of one URL. The text begins after its `://`, and may go on after its end.
 fn hide_after_scheme(text: &str) -> String {
-    let word = text.split(' ').next().unwrap_or(text);
-    let host = word.rfind('@').unwrap_or(0);
-    let end = word[host..].find('"').map_or(word.len(), |quote| host + quote);
+    // A password may have a space, so only a quote ends the URL.
+    let host = text.rfind('@').unwrap_or(0);
+    let end = text[host..].find('"').map_or(text.len(), |quote| host + quote);
     let credentials = if host > 0 { "(secret)" } else { "" };
 
-    let shown = match word[..end].find('?') {
-        None => format!("{credentials}{}", &word[host..end]),
-        Some(query) if query >= host => format!("{credentials}{}?(secret)", &word[host..query]),
+    let shown = match text[..end].find('?') {
+        None => format!("{credentials}{}", &text[host..end]),
+        Some(query) if query >= host => format!("{credentials}{}?(secret)", &text[host..query]),
         // Either the password has a `?`, or the query has an `@`.
         Some(_) => "(secret)".to_owned(),
     };

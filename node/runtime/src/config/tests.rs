@@ -87,7 +87,14 @@ fn passwords_in_urls_are_never_shown() {
     let reader = SettingsReader::new(figment::Figment::from(("own.urls", ["pg://ada:a/b@c@db/x", "http://plain"])));
     assert_eq!(reader.show("own.urls").expect("it is set"), r#"["pg://(secret)@db/x","http://plain"]"#);
 
-    for url in ["ada:hunter@db/x", "db/x?password=hunter", "db/x?password=a@hunter", "ada:hunter?a@db/x?key=hunter"] {
+    for url in [
+        "ada:hunter@db/x",
+        "db/x?password=hunter",
+        "db/x?password=a@hunter",
+        "ada:hunter?a@db/x?key=hunter",
+        "ada:a hunter@db/x",
+        "db/x?password=a hunter",
+    ] {
         let reader = SettingsReader::new(figment::Figment::from(("own.urls", [format!("pg://{url}"), "next".into()])));
         let shown = reader.show("own.urls").expect("it is set");
         assert!(!shown.contains("hunter") && shown.ends_with(r#"","next"]"#), "{shown}");
