@@ -3,7 +3,7 @@
 use super::{DEADLINES, checkout, run::Run, tally::Event};
 use corduroy_log::{
     NodeId,
-    backup::{BackupKey, Location, Repository, RestoreSource},
+    backup::{BackupKey, ContinuousBackup, Location, Repository, RestoreSource},
     testing::{SimStore, StoreFault},
 };
 use std::{sync::Arc, time::Duration};
@@ -43,18 +43,22 @@ pub(super) async fn work(run: Arc<Run>, store: SimStore) {
     run.record_many(Event::StoreFailed, store.faulty_requests());
 }
 
-/// What is stored now, while the clients still work.
-pub(super) fn snapshot(store: &SimStore) -> Repository {
+/// What is stored now, while the clients still work. `None`: no node has reported a restore point so far.
+pub(super) fn snapshot(run: &Run, store: &SimStore) -> Option<Repository> {
+    let logs = run.shop.logs();
+    let backup = ContinuousBackup::new(repository(store), EVERY, KEEP);
+    let knows_point = |node| logs.log(node).is_some_and(|log| backup.status(&log).as_of.is_some());
+    if run.tally().of(Event::BackedUp) == 0 && !logs.running().into_iter().any(knows_point) {
+        return None;
+    }
+
     let copy = SimStore::default();
     store.objects().into_iter().for_each(|(name, content)| copy.set_object(&name, Some(content)));
-    repository(&copy)
+    Some(repository(&copy))
 }
 
 /// Ends the cluster, restores the backup, and checks the new cluster.
 pub(super) async fn check(run: &Run, repository: Repository, has_checkout: bool) -> Result<(), String> {
-    if run.tally().of(Event::BackedUp) == 0 {
-        return Ok(());
-    }
     let logs = run.shop.logs();
     logs.running().into_iter().for_each(|node| logs.kill(node));
     let restored = logs.restore(MACHINE, RestoreSource::Backup(repository.into()), &[]).await;

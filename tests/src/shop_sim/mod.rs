@@ -240,7 +240,7 @@ async fn run_cluster(sim: &ServiceSim, seed: u64, loads: &[Load], plan: &Plan) -
     faults::end_dispute_of_clocks(&run, &plan.faults).await;
     check_progress(&run, "after the last fault").await?;
     run.end();
-    let stored = backup::snapshot(&store);
+    let stored = backup::snapshot(&run, &store);
     for client in clients {
         client.await.map_err(|error| format!("a client ended early: {error}"))?;
     }
@@ -270,7 +270,9 @@ async fn run_cluster(sim: &ServiceSim, seed: u64, loads: &[Load], plan: &Plan) -
     }
     retention::count(&run);
     run.result()?;
-    backup::check(&run, stored, checkout).await?;
+    if let Some(stored) = stored {
+        backup::check(&run, stored, checkout).await?;
+    }
     check_not_vacuous(&run.tally(), plan)?;
     Ok(run.tally())
 }
