@@ -138,7 +138,10 @@ impl OfflineWal {
     }
 
     /// Reads entries as [`PartitionLog::entries`](super::PartitionLog::entries) does. An unknown partition has none.
-    /// Fails only if the first one cannot be read.
+    ///
+    /// # Errors
+    /// If the first entry cannot be read. If a later one cannot, the result ends before it: continue after the last entry
+    /// returned, as after a read that reached `max_bytes`.
     pub fn entries(&self, partition: PartitionId, mut range: Range<u64>, max_bytes: u64) -> io::Result<Vec<WalEntry>> {
         let Some(state) = self.partitions.get(&partition) else { return Ok(Vec::new()) };
         let first = range.start.max(state.log().first());

@@ -10,8 +10,8 @@ use crate::{
     id::{ClusterId, LogId, PartitionId, Vote},
     testing::Sim,
     wal::{
-        EntryKind, Identity, LogHash, OfflineWal, PartitionLog, PeerIdentity, SupplyOptions, Wal, WalEntry, WalOptions,
-        frame, read_offline,
+        EntryKind, Identity, LogHash, OfflinePartition, OfflineWal, PartitionLog, PeerIdentity, SupplyOptions, Wal,
+        WalEntry, WalOptions, frame, read_offline,
     },
     world::{Disk, Halter},
 };
@@ -350,7 +350,7 @@ impl State {
     fn from_offline(wal: &OfflineWal) -> io::Result<Self> {
         let mut partitions = BTreeMap::new();
         for found in wal.partitions() {
-            let entries = wal.entries(found.id, 0..u64::MAX, u64::MAX)?;
+            let entries = all_entries(wal, &found)?;
             let view = PartitionState {
                 vote: found.vote,
                 purged: found.purged,
@@ -362,6 +362,19 @@ impl State {
         }
         Ok(State { partitions, peers: wal.peers().to_vec() })
     }
+}
+
+/// Reads a partition to its end. One read may stop before a damaged entry, and only a later one fails.
+fn all_entries(wal: &OfflineWal, partition: &OfflinePartition) -> io::Result<Vec<WalEntry>> {
+    let mut entries = Vec::new();
+    let mut last = partition.purged.map(|purged| purged.index);
+    while last < partition.last.map(|last| last.index) {
+        let read = wal.entries(partition.id, last.map_or(0, |last| last + 1)..u64::MAX, u64::MAX)?;
+        let Some(newest) = read.last() else { break };
+        last = Some(newest.id.index);
+        entries.extend(read);
+    }
+    Ok(entries)
 }
 
 /// Excludes empty partitions, which exist as soon as they are looked up.
