@@ -135,9 +135,9 @@ impl Map {
 
         // A partition that was placed on a node that has left since might never start. If the node is still leaving, another one
         // must be able to take its replica.
-        let has_spare = self.possible_replicas(&topic) >= topic.replication;
+        let has_enough_nodes = self.possible_replicas(&topic) >= topic.replication;
         let is_lost =
-            |node: &NodeId| self.removed.contains_key(node) || (self.departing.contains_key(node) && !has_spare);
+            |node: &NodeId| self.removed.contains_key(node) || (self.departing.contains_key(node) && !has_enough_nodes);
         if !topic.partitions.iter().flat_map(|plan| &plan.replicas).any(is_lost) {
             self.topics.entry(name).or_insert(topic);
         }
@@ -378,14 +378,14 @@ impl Map {
     /// Number of replicas that a partition should have, given its current `replicas`. If the topic sets no replication, the number
     /// grows with the cluster up to `REPLICATION`. It shrinks only if a node departs and no other node may take its place.
     pub(crate) fn wanted_replicas(&self, topic: &TopicPlan, replicas: &[NodeId]) -> usize {
-        let hosts = self.nodes.keys().filter(|node| self.may_host(topic, **node));
+        let possible = self.possible_replicas(topic);
         if topic.replication > 0 {
             // A restored cluster begins with one node.
-            return hosts.count().max(replicas.len()).min(topic.replication as usize);
+            return (possible as usize).max(replicas.len()).min(topic.replication as usize);
         }
 
         let staying = replicas.iter().filter(|node| !self.departing.contains_key(node));
-        hosts.take(REPLICATION as usize).count().max(staying.count())
+        staying.count().max(possible.min(REPLICATION) as usize)
     }
 }
 

@@ -59,9 +59,9 @@ fn check_topics(map: &Map, others: &[NodeId], node: NodeId) -> Result<(), LogErr
     for (name, topic) in &map.topics {
         let left = others.iter().filter(|other| map.may_host(topic, **other)).count();
         // After a change of the replication, the node may not have its replicas yet.
-        let is_host = map.may_host(topic, node) || topic.partitions.iter().any(|plan| plan.hosts.contains(&node));
+        let is_affected = map.may_host(topic, node) || topic.partitions.iter().any(|plan| plan.hosts.contains(&node));
         let needed = needed_replicas(topic);
-        if !is_host || left >= needed {
+        if !is_affected || left >= needed {
             continue;
         }
 
