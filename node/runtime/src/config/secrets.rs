@@ -6,15 +6,25 @@ use std::{fs, path::Path};
 
 /// Hides the user, the password and the query of each URL in a text. The URLs may be invalid, so they are not parsed.
 pub(super) fn hide_in_urls(text: &str) -> String {
-    let hide = |(index, part): (usize, &str)| if index == 0 { part.to_owned() } else { hide_after_scheme(part) };
-    Vec::from_iter(text.split("://").enumerate().map(hide)).join("://")
+    let mut parts = text.split("://");
+    let mut before = parts.next().unwrap_or_default();
+
+    let mut shown = before.to_owned();
+    for part in parts {
+        let is_quoted = before.trim_end_matches(|letter: char| letter.is_ascii_alphanumeric()).ends_with('"');
+        shown += "://";
+        shown += &hide_after_scheme(part, is_quoted);
+        before = part;
+    }
+    shown
 }
 
 /// Hides the secrets of one URL. The text begins after its `://`, and may go on after its end.
-fn hide_after_scheme(text: &str) -> String {
-    // A password may have a space, so only a quote ends the URL.
+fn hide_after_scheme(text: &str, is_quoted: bool) -> String {
+    // A password may have any character, so only the closing quote of a string ends the URL.
     let host = text.rfind('@').unwrap_or(0);
-    let end = text[host..].find('"').map_or(text.len(), |quote| host + quote);
+    let mut quotes = text.match_indices('"').map(|(at, _)| at);
+    let end = quotes.find(|&at| is_quoted && at >= host && !text[..at].ends_with('\\')).unwrap_or(text.len());
     let credentials = if host > 0 { "(secret)" } else { "" };
 
     let shown = match text[..end].find('?') {

@@ -94,12 +94,17 @@ fn passwords_in_urls_are_never_shown() {
         "ada:hunter?a@db/x?key=hunter",
         "ada:a hunter@db/x",
         "db/x?password=a hunter",
+        "db/x?password=a\"hunter",
     ] {
         let reader = SettingsReader::new(figment::Figment::from(("own.urls", [format!("pg://{url}"), "next".into()])));
         let shown = reader.show("own.urls").expect("it is set");
         assert!(!shown.contains("hunter") && shown.ends_with(r#"","next"]"#), "{shown}");
 
-        let refusal = load_file(&format!(r#"backup.to = "ftp://{url}""#), flags()).expect_err("it is no bucket");
+        let reader = SettingsReader::new(figment::Figment::from(("own.url", format!("pg://{url}"))));
+        let shown = reader.show("own.url").expect("it is set");
+        assert!(!shown.contains("hunter"), "{shown}");
+
+        let refusal = load_file(&format!("backup.to = 'ftp://{url}'"), flags()).expect_err("it is no bucket");
         assert!(!refusal.contains("hunter"), "{refusal}");
     }
 }
