@@ -27,6 +27,10 @@ WARM_UP = 600
 MEMORY_NOISE = 16 * MIB
 
 
+class TooShort(Exception):
+    """The run was too short for a check."""
+
+
 def disk_usage(directory):
     total = 0
     for folder, _, names in os.walk(directory):
@@ -122,7 +126,7 @@ class Monitor:
         """Compares the medians of the first and the last fifth of the time in which one node stayed up, after its warm-up."""
         steady = self.report["steady"]
         if steady["to"] - steady["from"] < 2 * WARM_UP:
-            return f"NOT RUN: no node stayed up for {2 * WARM_UP // 60} minutes"
+            raise TooShort(f"no node stayed up for {2 * WARM_UP // 60} minutes")
         samples = [sample for sample in self.samples if steady["from"] + WARM_UP <= sample["at"] <= steady["to"]]
         first, last = samples[: len(samples) // 5], samples[-(len(samples) // 5) :]
 
