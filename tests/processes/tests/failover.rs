@@ -12,8 +12,6 @@ const PARTITIONS: u32 = 3;
 const LEADER_DIED: &str = "the leader's process is gone";
 /// Log line of a stopping node once other nodes lead all of its partitions. It contains their number.
 const TRANSFER_COMPLETE: &str = "leadership transfer is complete";
-/// Part of the log line of a node that hears of a slow disk at a peer.
-const SLOW_PEER: &str = "writes_overdue=true";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_leader_is_replaced_when_a_majority_reports_its_death() {
@@ -51,8 +49,7 @@ async fn killed_leader_is_replaced_when_a_majority_reports_its_death() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_node_transfers_its_leaderships_before_exit() {
     let mut run = Run::start(Cluster::start(), PARTITIONS).await;
-    let (mut transferred, mut slow) = (0, 0);
-    while transferred < rounds(1, 3) {
+    for _ in 0..rounds(1, 3) {
         let id = run.leader().await;
         run.begin_fault(&format!("SIGTERM of node {id}"), Progress::Throughout);
         let since = run.load.recorder.now();
@@ -60,16 +57,8 @@ async fn stopping_node_transfers_its_leaderships_before_exit() {
         let ended = run.cluster.node(id).wait();
         ended.assert(0, &[TRANSFER_COMPLETE]);
         run.faults.mark_fired();
-
+        assert!(transferred_leaderships(&ended.log) > 0, "node {id} led a partition:\n{}", ended.log);
         // Leadership must have moved before the exit, not because other nodes noticed the death of the process.
-        if transferred_leaderships(&ended.log) > 0 {
-            transferred += 1;
-        } else {
-            // A replica with a slow disk is offered nothing. On a busy machine all disks may be slow, but not every time.
-            slow += 1;
-            assert!(ended.log.contains(SLOW_PEER) && slow < 10, "node {id} transferred nothing:\n{}", ended.log);
-        }
-
         let leaders = run.cluster.leaders_without(PARTITIONS, id).await;
         assert!(!leaders.contains(&id), "{leaders:?}");
         run.wait_for_progress().await;
