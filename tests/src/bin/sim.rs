@@ -5,6 +5,7 @@ use corduroy_tests::{
     weeks_sim::WeeksSim,
 };
 use std::process::ExitCode;
+use tracing_subscriber::EnvFilter;
 
 /// Run the product's code against simulated faults, in virtual time
 ///
@@ -18,6 +19,8 @@ Examples:
   sim wal --seeds 20000 --from 9    other ones
   sim shop --seed 7 --trace         one seed, with its events
   sim log --seed 7 --shrink         shrink a failing run
+
+With RUST_LOG=corduroy_log=debug, the log lines of all nodes appear among the events.
 
 Exit code 0: every run passed. 1: a run failed; the last lines say which, and how to replay it."
 )]
@@ -46,6 +49,11 @@ fn main() -> ExitCode {
     let Arguments { simulator, options } = Arguments::parse();
     // A panic is reported as the failure of its seed. The default message would only repeat it.
     std::panic::set_hook(Box::new(|_| {}));
+    // The lines get no time, because the events between them have the virtual one.
+    if let Ok(filter) = EnvFilter::try_from_default_env() {
+        tracing_subscriber::fmt().without_time().with_ansi(false).with_env_filter(filter).init();
+    }
+
     let has_passed = match simulator {
         Choice::Wal(simulator) => options.run(&simulator),
         Choice::Log(simulator) => options.run(&simulator),
