@@ -888,6 +888,31 @@ fn replica_that_returns_keeps_its_vote_and_does_not_elect_itself() {
     });
 }
 
+/// Another program takes every byte that becomes free.
+#[test]
+fn purge_that_the_wal_cannot_record_is_reported_as_a_delay() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let retention = Retention { age: Some(60 * SECOND), bytes: None };
+        let cluster = start(&sim, 3, retaining(TOPIC, retention)).await;
+        append(&cluster, TOPIC, 0..40).await;
+        sim.sleep(10 * SECOND).await;
+
+        // The events of the cluster map use up the last segment.
+        sim.set_disk_capacity(1, Some(0));
+        cluster.create_topic(NewTopic::new("other", 1)).await.unwrap();
+        for bytes in RETAINED..RETAINED + 200 {
+            let retention = Retention { bytes: Some(bytes), age: None };
+            cluster.on(2, async move |log| log.set_retention("other", retention).await).await.unwrap().unwrap();
+        }
+
+        wait_until(&sim, "the records have expired", || bounds(&cluster, 2, TOPIC).start == 40).await;
+        sim.sleep(5 * SECOND).await;
+        let delay = cluster.log(1).unwrap().partition(TOPIC, 0).unwrap().retention_delay();
+        assert_eq!(delay.as_ref().map(|delay| delay.cause()), Some("storage"), "{delay:?}");
+    });
+}
+
 #[test]
 fn log_time_in_the_future_is_reported_as_a_delay() {
     let sim = Sim::seed(1);

@@ -30,7 +30,7 @@ use crate::{
     error::{LogError, ServeError},
     id::{Offset, PartitionId},
     topic::{PEOPLE_TOPIC, may_delete},
-    wal::is_out_of_space,
+    wal::{SpaceRequest, is_out_of_space},
     world::Instant,
 };
 use corduroy_proto::{Consistency, Retention, Timestamp, v1 as pb};
@@ -151,6 +151,8 @@ pub(super) struct RetentionState {
     compaction: Option<(CheckpointSummary, Instant)>,
     /// Index of the base whose older files were removed last.
     swept: Option<u64>,
+    /// The last purge has failed for lack of space.
+    space_request: Option<SpaceRequest>,
 }
 
 impl Partition {
@@ -201,7 +203,16 @@ impl Partition {
                        damaged or uncommitted entries";
         let overdue = self.core.log.wal().is_erasure_overdue().then(|| RetentionDelay::Storage(overdue.into()));
         let state = self.retention_state();
-        state.trim_delay.clone().or(state.purge_delay.clone()).or(overdue)
+        let delay = state.trim_delay.clone().or(state.purge_delay.clone()).or(overdue);
+        drop(state);
+
+        // Without a WAL that takes entries, each step fails with another error, or waits without one.
+        if self.core.host.wal.waits_for_space() && (delay.is_some() || self.has_trimmed_records()) {
+            return Some(RetentionDelay::Storage(
+                "the disk is full, and has no space even to record a deletion".into(),
+            ));
+        }
+        delay
     }
 
     fn retention_state(&self) -> MutexGuard<'_, RetentionState> {
@@ -342,8 +353,9 @@ impl Partition {
         }
 
         let mut result = self.try_purge(rules).await;
-        if result.as_ref().is_err_and(is_out_of_space) {
-            self.core.host.wal.request_space();
+        let lacks_space = result.as_ref().is_err_and(is_out_of_space);
+        self.retention_state().space_request = lacks_space.then(|| self.core.host.wal.request_space());
+        if lacks_space {
             result = self.core.host.checkpoints.checkpoints().make_space().await.and(result);
         }
 
@@ -351,8 +363,13 @@ impl Partition {
             tracing::warn!(partition = %self.name(), %error, "cannot purge the log, retrying");
             Some(RetentionDelay::Storage(format!("cannot purge the log: {error}")))
         });
-        let has_trimmed_records = self.base().start.position.offset < self.core.applied.start();
-        self.retention_state().purge_delay = delay.filter(|_| has_trimmed_records);
+        let delay = delay.filter(|_| self.has_trimmed_records());
+        self.retention_state().purge_delay = delay;
+    }
+
+    /// Whether the durable log has records below the start.
+    fn has_trimmed_records(&self) -> bool {
+        self.base().start.position.offset < self.core.applied.start()
     }
 
     /// Purges if that is due. Returns the reason why the log cannot be purged up to the start, if there is one.

@@ -123,8 +123,8 @@ pub use offline::{OfflinePartition, OfflineWal, lock_offline, read_offline};
 pub(crate) use scrub::ScrubPosition;
 pub(crate) use segment::FileId;
 pub use space::Space;
-pub(crate) use supply::is_out_of_space;
 pub use supply::{DiskSpace, SupplyOptions};
+pub(crate) use supply::{SpaceRequest, is_out_of_space};
 
 use self::{
     cleaner::Cleaner,
@@ -455,8 +455,8 @@ impl Wal {
     }
 
     /// Asks the thread that preallocates files to delete a preallocated file, for a caller that needs space in order to free more.
-    pub(crate) fn request_space(&self) {
-        self.inner.shared.supply.request_space();
+    pub(crate) fn request_space(&self) -> SpaceRequest {
+        self.inner.shared.supply.request_space()
     }
 
     /// Writes the committed positions now, instead of along with the next batch. Does not wait for that.

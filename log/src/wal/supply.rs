@@ -13,7 +13,8 @@
 //!
 //! Freeing space needs space: a purge first writes a checkpoint, and the cleaner first copies the remaining entries of a file.
 //! So a segment never takes more than half of what is free. If other programs take the rest, the reserve and then the spare are
-//! given up.
+//! given up. The reserve is created again as soon as that work is done, even on a disk that stays full: other programs can take free
+//! space, but not a file.
 //!
 //! **Invariant** (R15, R66): a lack of space is not a failure while a file has only its temporary name: it has no acknowledged
 //! data and is removed. Any other error, and any error from the rename on, is a failure of the disk.
@@ -39,9 +40,6 @@ use tokio::sync::{Notify, oneshot};
 
 /// Time between two checks of the disk, and between two attempts of a writer that waits for space.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Space that was requested stays free for this many checks, so that the requester finds it at its next attempt.
-const CHECKS_AFTER_REQUEST: u32 = 8;
 
 const SPARE: &str = "spare";
 const RESERVE: &str = "reserve";
@@ -88,6 +86,12 @@ pub(crate) struct NewSegment {
     pub capacity: u64,
 }
 
+/// While this exists, the supplier does not take back the space that it has freed for [`Supply::request_space`].
+#[must_use]
+pub(crate) struct SpaceRequest {
+    _count: Arc<()>,
+}
+
 /// Manages the preallocated files of a WAL. Its writer and its supplier share it.
 pub(crate) struct Supply {
     options: Option<SupplyOptions>,
@@ -96,6 +100,8 @@ pub(crate) struct Supply {
     wake: Notify,
     /// Locked while the spare is taken or deleted.
     spare: Mutex<()>,
+    /// Each [`SpaceRequest`] has a clone.
+    requests: Arc<()>,
 }
 
 #[derive(Default)]
@@ -104,8 +110,6 @@ struct State {
     space: Space,
     /// See [`Supply::request_space`].
     is_space_requested: bool,
-    /// Checks for which the requested space stays free.
-    checks_to_wait: u32,
     ended: bool,
 }
 
@@ -123,6 +127,7 @@ impl Supply {
             state: Mutex::default(),
             wake: Notify::new(),
             spare: Mutex::default(),
+            requests: Arc::default(),
         }
     }
 
@@ -152,10 +157,12 @@ impl Supply {
         files.into_iter().filter(|(state, _)| *state == Preallocation::Ready).map(|(_, bytes)| bytes).sum()
     }
 
-    /// Asks the supplier to delete the reserve, or else the spare.
-    pub(super) fn request_space(&self) {
+    /// Asks the supplier to delete the reserve, or else the spare. Keep the result until the work that needs the space is done.
+    pub(super) fn request_space(&self) -> SpaceRequest {
+        let request = SpaceRequest { _count: self.requests.clone() };
         self.state().is_space_requested = true;
         self.wake();
+        request
     }
 
     /// Whether there is space for writes that lead to deletions, even if clients are refused.
@@ -371,31 +378,36 @@ impl Supply {
         self.wake.notify_one();
     }
 
+    /// Deletes a preallocated file if space was requested since the last call. Returns whether it was.
+    fn grant_request(&self, segments: &Segments) -> io::Result<bool> {
+        let is_requested = std::mem::take(&mut self.state().is_space_requested);
+        if is_requested {
+            self.release(segments)?;
+        }
+        Ok(is_requested)
+    }
+
     /// Measures the free space, and creates missing files.
     fn refill(&self, segments: &Segments, options: SupplyOptions) -> io::Result<()> {
-        if std::mem::take(&mut self.state().is_space_requested) {
-            self.release(segments)?;
-            self.state().checks_to_wait = CHECKS_AFTER_REQUEST;
-        }
-
         let gauge = self.measure(segments);
-        let left = self.state().checks_to_wait.saturating_sub(1);
-        self.state().checks_to_wait = left;
-        if gauge.blocked || left > 0 {
+        if gauge.blocked {
             return Ok(());
         }
 
+        // A file takes at most half of what is free. During a request it must also leave the low threshold, which is enough for any purge.
         let low = self.thresholds(gauge.total, gauge.for_checkpoints).low;
+        let requested = if Arc::strong_count(&self.requests) > 1 { low } else { 0 };
         if gauge.spare != Preallocation::Ready {
-            let made = preallocate(segments, SPARE, self.segment_bytes, gauge.free / 2)?;
+            let usable = gauge.free.saturating_sub(requested.max(self.segment_bytes));
+            let made = preallocate(segments, SPARE, self.segment_bytes, usable)?;
             self.update(|gauge| gauge.spare = made);
         }
 
-        // A deleted reserve is created again only if `low` bytes stay free beside it.
-        let beside = if gauge.reserve == Preallocation::NoSpace { low } else { 0 };
+        // A reserve may be larger than the low threshold, and must not raise it.
         let gauge = self.measure(segments);
-        if gauge.spare == Preallocation::Ready && gauge.reserve != Preallocation::Ready {
-            let made = preallocate(segments, RESERVE, options.reserve_bytes, gauge.free.saturating_sub(beside))?;
+        if gauge.reserve != Preallocation::Ready {
+            let usable = gauge.free.saturating_sub(requested.max(options.reserve_bytes.min(low)));
+            let made = preallocate(segments, RESERVE, options.reserve_bytes, usable)?;
             self.update(|gauge| gauge.reserve = made);
             self.measure(segments);
         }
@@ -418,9 +430,7 @@ impl Supply {
 pub(crate) async fn run(shared: Arc<Shared>, ended: oneshot::Sender<()>) {
     let Shared { supply, segments, .. } = &*shared;
     while let Some(options) = supply.options.filter(|_| !supply.state().ended) {
-        let newest = shared.stats().segment;
-        let checked = check_writable(segments, newest).and_then(|()| supply.refill(segments, options));
-        if let Err(error) = checked {
+        if let Err(error) = check(&shared, options) {
             shared.halter.halt(Halt::DiskFailed(format!("{}: {error}", segments.dir().display())));
             break;
         }
@@ -433,6 +443,19 @@ pub(crate) async fn run(shared: Arc<Shared>, ended: oneshot::Sender<()>) {
         world::select2(pin!(supply.wake.notified()), pin!(timer)).await;
     }
     let _ = ended.send(());
+}
+
+/// One round of the supplier.
+fn check(shared: &Shared, options: SupplyOptions) -> io::Result<()> {
+    let Shared { supply, segments, .. } = shared;
+    let newest = shared.stats().segment;
+    check_writable(segments, newest)?;
+
+    if supply.grant_request(segments)? {
+        // The sooner the cleaner uses the space, the less time other programs have to take it.
+        shared.wake_cleaner.notify_one();
+    }
+    supply.refill(segments, options)
 }
 
 /// Waits for some time. Returns false if the runtime has ended, which the calling thread may outlive. For that

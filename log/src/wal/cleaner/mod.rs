@@ -26,8 +26,15 @@ use self::{
     policy::{FileUsage, Policy},
 };
 use super::{
-    Space, WalOptions, cold::ColdHeader, index::Extent, memory::Core, read::Reader, replay::Files, segment::FileId,
-    supply::pause, writer::Shared,
+    Space, WalOptions,
+    cold::ColdHeader,
+    index::Extent,
+    memory::Core,
+    read::Reader,
+    replay::Files,
+    segment::FileId,
+    supply::{SpaceRequest, pause},
+    writer::Shared,
 };
 use crate::{
     halt::Halt,
@@ -64,6 +71,8 @@ pub(super) struct Cleaner {
     vacated: BTreeMap<PartitionId, BTreeMap<FileId, VacatedFile>>,
     /// In the last round, the disk had no space to copy the live entries of any file.
     lacks_space: bool,
+    /// Kept until nothing is left to copy.
+    space_request: Option<SpaceRequest>,
 }
 
 /// What is left of an extent that has lost entries.
@@ -84,6 +93,7 @@ impl Cleaner {
             failed: [].into(),
             vacated: [].into(),
             lacks_space: false,
+            space_request: None,
         };
         cleaner.note_vacated(true);
         cleaner
@@ -146,7 +156,9 @@ impl Cleaner {
         self.lacks_space = chosen.is_empty() && would_choose(u64::MAX);
         if chosen.is_empty() {
             if would_choose(policy.free + supply.preallocated_bytes()) {
-                supply.request_space();
+                self.space_request = Some(supply.request_space());
+            } else if self.failed.is_empty() && self.space_request.take().is_some() {
+                supply.wake();
             }
             return Ok(false);
         }

@@ -62,7 +62,7 @@ impl Cleaner {
             };
 
             if is_out_of_space(&error) {
-                self.shared.supply.request_space();
+                self.space_request = Some(self.shared.supply.request_space());
             }
             tracing::warn!(partition = %core.id(), %error, "cannot copy entries out of an old file, retrying later");
             self.failed.extend(failed.into_iter().map(|file| (file, Instant::now())));

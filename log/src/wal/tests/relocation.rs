@@ -67,6 +67,27 @@ fn truncated_entry_of_a_log_with_a_deadline_is_erased() {
     });
 }
 
+/// Without its reserve, a node can delete nothing once another program has taken the free space.
+#[test]
+fn reserve_is_back_after_a_relocation_although_the_disk_stays_low() {
+    on_node(1, |sim| async move {
+        let wal = open_with(&sim, supplied()).unwrap();
+        wal.keep_free(1 << 20);
+
+        for round in 0..3 {
+            sim.set_disk_capacity(1, None);
+            fill(&wal, 8, true).await;
+            sim.sleep(SETTLE).await;
+
+            sim.set_disk_capacity(1, Some(sim.disk_used(1)));
+            let before = wal.stats().relocated_bytes;
+            purge_all(&sim, &wal.partition(Q)).await;
+            assert!(wal.stats().relocated_bytes > before && wal.space() != Space::Plenty, "round {round}");
+            assert_eq!(files(&sim, "reserve").len(), 1, "round {round}");
+        }
+    });
+}
+
 #[test]
 fn golden_cold_file() {
     on_node(1, |sim| async move {
