@@ -1,5 +1,6 @@
 //! Leaders whose process ends, is suspended, or only seems to be gone, in a cluster in virtual time: which node leads
 //! next, and how soon.
+use super::retention::wait_until;
 use corduroy_log::{
     CLUSTER_TOPIC, Config, Consistency, LogError, NewRecord, NewTopic, NodeId, Role,
     testing::{Sim, SimCluster, SimLink, rounds},
@@ -609,6 +610,38 @@ fn leadership_is_not_transferred_to_a_suspended_node() {
             let took = sim.elapsed() - began;
             assert!(took < 200 * MS, "seed {seed}: {led:?} had new leaders only after {took:?}");
             loaded.cluster.resume(paused);
+        });
+    }
+}
+
+/// Node 2 stops while both of its peers have slow disks, or little space.
+#[test]
+fn stopping_node_transfers_leadership_to_unhealthy_replicas() {
+    for (seed, sync_delay) in [(0, Some(250 * MS)), (1, Some(450 * MS)), (2, None)] {
+        let sim = Sim::seed(seed);
+        sim.run(async {
+            let loaded = LoadedCluster::start(&sim, 3).await;
+            for peer in [1, 3] {
+                match sync_delay {
+                    Some(delay) => sim.set_sync_delay(peer, delay..=delay),
+                    None => sim.set_disk_capacity(peer, Some(sim.disk_used(peer) * 101 / 100)),
+                }
+            }
+            sim.sleep(2 * SECOND).await;
+            loaded.stop();
+
+            let led =
+                || Vec::from_iter((0..PARTITIONS).filter(|number| loaded.cluster.leader(TOPIC, *number) == Some(2)));
+            let before = led();
+            assert!(!before.is_empty() && !loaded.append_once(before[0]).await, "seed {seed}: the peers are healthy");
+
+            let began = sim.elapsed();
+            loaded.cluster.on(2, async |log| log.leave().await).await.unwrap();
+            assert_eq!(led(), [0; 0], "seed {seed}");
+            assert!(sim.elapsed() - began < 3 * SECOND, "seed {seed}: node 2 has given up");
+
+            loaded.cluster.kill(2);
+            wait_until(&sim, "each partition has a leader", || loaded.leads().len() == PARTITIONS as usize).await;
         });
     }
 }

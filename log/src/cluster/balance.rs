@@ -3,9 +3,9 @@
 //! Both transfer a few leaderships at a time. An election costs each voter a sync, and the elections of many groups
 //! would wait for each other.
 //!
-//! **Invariant**: leadership goes only to a voter that is connected, healthy, responsive and nearly caught up.
-//! Balancing moves it only towards the front of the *placement order*, the list of a partition's replicas with the preferred leader
-//! first ([`super::leader_choice`]).
+//! **Invariant**: leadership goes only to a voter that answers, takes entries and is not about to stop.
+//! **Invariant**: balancing moves it only to a healthy voter that has nearly caught up, and only towards the front of the *placement
+//! order*, the list of a partition's replicas with the preferred leader first ([`super::leader_choice`]).
 use super::{
     HostedPartitions,
     leader_choice::{Candidate, Stability, preferred_leader, successor},
@@ -14,7 +14,7 @@ use crate::{
     id::{NodeId, PartitionId},
     partition::Partition,
     peer::Peers,
-    vitals::Vitals,
+    vitals::{Vitals, leader_fitness::Replica},
     world::{self, Instant},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -103,10 +103,8 @@ impl LeadershipBalancer {
         let others = self.vitals.replicas(|node| voters.contains(node)).into_iter();
         let candidates = others.map(|other| Candidate {
             node: other.node,
-            healthy: other.connected
-                && other.condition.is_healthy()
-                && matched.contains_key(&other.node)
-                && partition.takes_entries(other.node),
+            available: other.stays() && matched.contains_key(&other.node) && partition.takes_entries(other.node),
+            healthy: other.condition.is_healthy(),
             stable: is_stable(other.node),
             matched: matched.get(&other.node).copied().unwrap_or_default(),
         });
@@ -119,13 +117,20 @@ impl LeadershipBalancer {
         let mut offered: BTreeMap<PartitionId, Duration> = BTreeMap::new();
         loop {
             let now = began.elapsed();
-            let mut remaining = 0;
+            let (mut remaining, mut kept, mut transfers) = (0, 0, 0);
             for partition in self.hosted.all() {
                 partition.set_elections_enabled(false);
                 let Some(candidates) = self.candidates(&partition, &|_| true) else { continue };
-                let Some(to) = successor(&partition.order(), &candidates, last_index(&partition)) else { continue };
+                if !self.has_staying_voter(&partition) {
+                    kept += 1;
+                    continue;
+                }
+
+                // A voter that is not available now may only be waiting for a slow sync.
                 remaining += 1;
-                if remaining <= MAX_TRANSFERS
+                let Some(to) = successor(&partition.order(), &candidates, last_index(&partition)) else { continue };
+                transfers += 1;
+                if transfers <= MAX_TRANSFERS
                     && offered.get(&partition.id()).is_none_or(|when| now - *when > TRANSFER_TIMEOUT)
                 {
                     offered.insert(partition.id(), now);
@@ -134,7 +139,12 @@ impl LeadershipBalancer {
             }
 
             if remaining == 0 {
-                tracing::info!(took = ?now, leads = offered.len(), "leadership transfer is complete");
+                match kept {
+                    0 => tracing::info!(took = ?now, leads = offered.len(), "leadership transfer is complete"),
+                    leads => {
+                        tracing::info!(leads, "stopping while still leading partitions: no other replica keeps running")
+                    }
+                }
                 return;
             }
             if now > DRAIN_TIMEOUT {
@@ -143,6 +153,11 @@ impl LeadershipBalancer {
             }
             world::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    fn has_staying_voter(&self, partition: &Partition) -> bool {
+        let voters = partition.voters();
+        self.vitals.replicas(|node| voters.contains(node)).iter().any(Replica::stays)
     }
 }
 

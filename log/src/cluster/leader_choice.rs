@@ -19,7 +19,9 @@ const RESET_FACTOR: u32 = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub node: NodeId,
-    /// The node is connected, and its disk and clock are fine.
+    /// The node answers, takes entries, and is not about to stop.
+    pub available: bool,
+    /// Its disk and clock are fine.
     pub healthy: bool,
     /// The node has been healthy for long enough.
     pub stable: bool,
@@ -46,19 +48,23 @@ pub(super) fn preferred_leader(me: NodeId, order: &[NodeId], candidates: &[Candi
     let preferred = order[..place].iter();
     let can_lead = |node: &&NodeId| {
         let candidate = candidates.iter().find(|candidate| candidate.node == **node);
-        candidate.is_some_and(|candidate| candidate.stable && candidate.healthy && candidate.is_caught_up(last))
+        let is_fit = |candidate: &Candidate| candidate.available && candidate.healthy && candidate.stable;
+        candidate.is_some_and(|candidate| is_fit(candidate) && candidate.is_caught_up(last))
     };
     preferred.filter(can_lead).copied().next()
 }
 
-/// The node that should take over from a stopping leader: the first healthy replica in placement order that has caught
-/// up, or else the one with the longest log.
+/// The node that should take over from a stopping leader: the first replica in placement order that has caught up, or else
+/// the one with the longest log. It is unhealthy only if all are: one of them would win the election after the exit anyway.
 pub(super) fn successor(order: &[NodeId], candidates: &[Candidate], last: u64) -> Option<NodeId> {
+    let available = candidates.iter().filter(|candidate| candidate.available);
+    let is_any_healthy = available.clone().any(|candidate| candidate.healthy);
+    let eligible = available.filter(|candidate| candidate.healthy || !is_any_healthy);
+
     let place = |node: NodeId| order.iter().position(|other| *other == node).unwrap_or(order.len());
-    let healthy = candidates.iter().filter(|candidate| candidate.healthy);
     let first =
-        healthy.clone().filter(|candidate| candidate.is_caught_up(last)).min_by_key(|candidate| place(candidate.node));
-    first.or_else(|| healthy.max_by_key(|candidate| (candidate.matched, candidate.node))).map(|next| next.node)
+        eligible.clone().filter(|candidate| candidate.is_caught_up(last)).min_by_key(|candidate| place(candidate.node));
+    first.or_else(|| eligible.max_by_key(|candidate| (candidate.matched, candidate.node))).map(|next| next.node)
 }
 
 /// For how long a node has been healthy, and for how long it must be.
@@ -100,11 +106,15 @@ mod tests {
     const ORDER: [NodeId; 3] = [2, 3, 1];
 
     fn healthy(node: NodeId) -> Candidate {
-        Candidate { node, healthy: true, stable: true, matched: 1000 }
+        Candidate { node, available: true, healthy: true, stable: true, matched: 1000 }
     }
 
     fn unhealthy(node: NodeId) -> Candidate {
         Candidate { healthy: false, ..healthy(node) }
+    }
+
+    fn unavailable(node: NodeId) -> Candidate {
+        Candidate { available: false, ..healthy(node) }
     }
 
     fn unstable(node: NodeId) -> Candidate {
@@ -120,6 +130,7 @@ mod tests {
         let better = |candidates: &[Candidate]| preferred_leader(1, &ORDER, candidates, 1010);
         assert_eq!(better(&[healthy(2), healthy(3)]), Some(2));
         assert_eq!(better(&[unhealthy(2), healthy(3)]), Some(3));
+        assert_eq!(better(&[unavailable(2), healthy(3)]), Some(3));
         assert_eq!(better(&[unstable(2), healthy(3)]), Some(3));
         assert_eq!(better(&[lagging(2), healthy(3)]), Some(3));
         assert_eq!(better(&[lagging(2), unstable(3)]), None);
@@ -148,7 +159,9 @@ mod tests {
         assert_eq!(next(&[unstable(1), unhealthy(3)]), Some(1), "a stopping leader cannot wait for a stable node");
         let far = |node, matched| Candidate { matched, ..healthy(node) };
         assert_eq!(next(&[far(1, 700), far(3, 600)]), Some(1));
-        assert_eq!(next(&[unhealthy(1), unhealthy(3)]), None);
+        assert_eq!(next(&[unhealthy(1), unhealthy(3)]), Some(3));
+        assert_eq!(next(&[unhealthy(1), unavailable(3)]), Some(1));
+        assert_eq!(next(&[unavailable(1), unavailable(3)]), None);
     }
 
     #[test]

@@ -43,6 +43,11 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
+    /// Whether its node runs, and is not about to stop.
+    pub(crate) fn stays(&self) -> bool {
+        self.connected && !self.condition.leaving
+    }
+
     fn is_fast(&self) -> bool {
         self.connected && !self.condition.writes_overdue
     }
