@@ -31,26 +31,38 @@ const SAMPLE: usize = 17;
 /// Looks up every key and some times on every replica, and compares the views of all replicas.
 pub(super) async fn compare(run: &Arc<Run>) -> CheckResult {
     for (topic, _, partition) in all_partitions(run) {
-        let mut held: Option<(u64, Vec<Pair>)> = None;
-        for node in run.machines() {
-            if run.state().is_damaged(node) {
-                continue;
-            }
-            let place = format!("{topic}/{partition} on node {node}");
-            let Some(holds) = check_view(run, node, &topic, partition, &place).await? else { continue };
-            match &held {
-                Some((other, expected)) if *expected != holds => {
-                    let what = format!("{place}: its view differs from the one of node {other}");
-                    return Err(Violation::new(Invariant::Views, what));
-                }
-                _ => held = Some((node, holds)),
+        // A leader may append a batch without records at any time, such as a trim. No read waits for such a batch, so one view
+        // may have it before another. A wrong lookup is a violation at once.
+        if find_difference(run, &topic, partition).await?.is_some() {
+            run.sim().sleep(PAUSE).await;
+            if let Some(difference) = find_difference(run, &topic, partition).await? {
+                return Err(Violation::new(Invariant::Views, difference));
             }
         }
     }
+
     let rebuilt: u64 =
         run.machines().into_iter().filter_map(|node| run.cluster.log(node)).map(|log| rebuilds(&log)).sum();
     run.state().tally.note(Event::Rebuilt, rebuilt);
     Ok(())
+}
+
+/// Checks the view of each replica, and describes the first difference between two of them.
+async fn find_difference(run: &Arc<Run>, topic: &str, partition: u32) -> Result<Option<String>, Violation> {
+    let mut views = Vec::new();
+    for node in run.machines() {
+        if run.state().is_damaged(node) {
+            continue;
+        }
+        let place = format!("{topic}/{partition} on node {node}");
+        views.extend(check_view(run, node, topic, partition, &place).await?.map(|pairs| (place, pairs)));
+    }
+
+    let Some(((first, expected), others)) = views.split_first() else { return Ok(None) };
+    Ok(others.iter().find(|(_, pairs)| pairs != expected).map(|(place, pairs)| {
+        let same = pairs.iter().zip(expected).take_while(|(own, other)| own == other).count();
+        format!("{place}: pair {same} of its view is {:?}, but {first} has {:?}", pairs.get(same), expected.get(same))
+    }))
 }
 
 fn rebuilds(log: &Log) -> u64 {
