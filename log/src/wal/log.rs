@@ -12,6 +12,7 @@ use crate::{
     id::{LogId, PartitionId, Vote},
     world::Halter,
 };
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::{fmt, future::Future, io, ops::Range, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
@@ -99,7 +100,13 @@ impl PartitionLog {
     ///
     /// # Panics
     /// If the entries do not follow the last one. Then the caller's log and this one have diverged.
-    pub fn append(&self, entries: Vec<WalEntry>, done: Box<dyn FnOnce(io::Result<()>) + Send>) {
+    pub fn append(&self, mut entries: Vec<WalEntry>, done: Box<dyn FnOnce(io::Result<()>) + Send>) {
+        // A payload can be a small part of a large buffer, such as that of a connection. The hot tail would keep all of that
+        // buffer in memory, and count only the part.
+        for entry in &mut entries {
+            entry.payload = Bytes::copy_from_slice(&entry.payload);
+        }
+
         let mut state = self.core.lock();
         let entries = state.append(self.core.id(), entries);
         let refused = self.push(Op::Append { core: self.core.clone(), entries, done }, Urgency::Now);

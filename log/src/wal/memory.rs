@@ -31,6 +31,8 @@ use std::{
 
 /// Memory that an entry of the hot tail needs besides its payload, in bytes.
 const HOT_OVERHEAD: u64 = 96;
+/// A hot tail does not shrink its queue below this number of entries.
+const MIN_HOT_CAPACITY: usize = 32;
 
 /// An entry of the hot tail, with the log hash after it.
 #[derive(Clone, Debug)]
@@ -203,6 +205,12 @@ impl State {
 
     pub(crate) fn hot_bytes(&self) -> u64 {
         self.hot_bytes
+    }
+
+    /// Number of entries for which the hot tail has allocated memory.
+    #[cfg(test)]
+    pub(super) fn hot_capacity(&self) -> usize {
+        self.hot.capacity()
     }
 
     /// Index of the first entry in the hot tail.
@@ -412,10 +420,15 @@ impl State {
         }
     }
 
-    /// Subtracts the cost of a removed entry from the size of the hot tail.
+    /// Subtracts the cost of a removed entry from the size of the hot tail. Shrinks the queue if most of it is unused.
     fn release(&mut self, gone: Option<HotEntry>) {
         let cost = gone.expect("the hot tail is not empty").cost();
         self.hot_bytes -= cost;
         self.budget.used.fetch_sub(cost, Ordering::Relaxed);
+
+        let enough = (2 * self.hot.len()).max(MIN_HOT_CAPACITY);
+        if self.hot.capacity() > 2 * enough {
+            self.hot.shrink_to(enough);
+        }
     }
 }

@@ -1,6 +1,5 @@
 //! Writing and reading without faults, before and after a restart.
 use super::*;
-use bytes::Bytes;
 
 #[test]
 fn written_state_survives_restart() {
@@ -245,10 +244,9 @@ fn dropped_wal_finishes_queued_operations() {
 fn recent_payloads_are_read_without_copy() {
     on_node(1, |sim| async move {
         let log = open(&sim).unwrap().partition(P);
-        let payload = Bytes::from(vec![1; 3000]);
-        let crc = crc32c::crc32c(&payload);
-        let entry = WalEntry { id: LogId { term: 1, index: 0 }, kind: EntryKind::Batch, crc, payload: payload.clone() };
-        append(&log, vec![entry]).await.unwrap();
-        assert_eq!(log.entries(0..1, 1).unwrap()[0].payload.as_ptr(), payload.as_ptr());
+        append(&log, vec![payload_entry(1, 0, vec![1; 3000])]).await.unwrap();
+
+        let [first, second] = [(); 2].map(|()| log.entries(0..1, 1).unwrap());
+        assert_eq!(first[0].payload.as_ptr(), second[0].payload.as_ptr());
     });
 }

@@ -12,6 +12,7 @@ use crate::{
     },
     world::{Disk, DiskFile, DiskLock},
 };
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::{
     io,
@@ -335,6 +336,39 @@ fn largest_hot_tails_shrink_first_at_node_limit() {
         assert!(hot(P) > 32 << 10, "{}", hot(P));
         assert_eq!(hot(Q), small, "the small tail does not shrink");
         assert_eq!(wal.partition(P).entries(0..200, u64::MAX).unwrap().len(), 200);
+    });
+}
+
+#[test]
+fn hot_tail_does_not_keep_buffer_around_payload() {
+    on_node(1, |sim| async move {
+        let wal = open(&sim).unwrap();
+        let log = wal.partition(P);
+        let received = Bytes::from(vec![1; 8 << 10]);
+        let entry = WalEntry { payload: received.slice(100..200), ..payload_entry(1, 0, vec![1; 100]) };
+
+        append(&log, vec![entry]).await.unwrap();
+
+        assert_eq!(wal.inner.shared.partitions()[&P].lock().hot_start(), 0);
+        assert!(received.is_unique());
+    });
+}
+
+#[test]
+fn hot_tail_frees_its_queue_after_many_small_entries() {
+    on_node(1, |sim| async move {
+        let wide = WalOptions { hot_tail_bytes: 128 << 10, hot_tail_total_bytes: 1 << 20, ..options() };
+        let wal = Wal::open(&sim.env(1).disk, wide).unwrap();
+        let log = wal.partition(P);
+        let capacity = || wal.inner.shared.partitions()[&P].lock().hot_capacity();
+        append(&log, entries(1, 0..1000)).await.unwrap();
+        assert!(capacity() >= 1000);
+
+        for index in 1000..1032 {
+            append(&log, vec![payload_entry(1, index, vec![1; 4 << 10])]).await.unwrap();
+        }
+
+        assert!(capacity() < 200, "{}", capacity());
     });
 }
 
