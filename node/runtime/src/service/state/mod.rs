@@ -434,7 +434,7 @@ impl State {
 
         let Some(queue) = queue_of(&timer) else { return self.timers.insert(&timer, &encoded) };
         self.effects_due.entry(queue).or_default().insert(Due::of_timer(&timer));
-        self.effects.insert(timer.id, Arc::new(timer));
+        self.effects.insert(timer.id, own_copy(&encoded));
     }
 
     fn remove_timer(&mut self, id: u64) {
@@ -452,8 +452,15 @@ impl State {
         }
     }
 
+    /// Adds a message to the hash, and returns the copy of it that the state keeps.
+    fn include<M: Message + Default>(&mut self, kind: &str, message: M) -> Arc<M> {
+        let encoded = message.encode_to_vec();
+        self.hash = self.hash.wrapping_add(hash_of(kind, &encoded));
+        own_copy(&encoded)
+    }
+
     fn add_letter(&mut self, letter: pb::DeadLetter) {
-        self.hash = self.hash.wrapping_add(hash_of("letter", &letter.encode_to_vec()));
+        let letter = self.include("letter", letter);
 
         if let Some(key) = blocked_key(&letter) {
             *self.blocked.entry(key).or_default() += 1;
@@ -465,7 +472,7 @@ impl State {
             self.letter_ids.insert(client.command_id.clone(), letter.id);
         }
 
-        self.letters.insert(letter.id, Arc::new(letter));
+        self.letters.insert(letter.id, letter);
     }
 
     fn remove_letter(&mut self, id: u64) {
@@ -498,10 +505,10 @@ impl State {
     }
 
     fn park(&mut self, input: pb::Input) {
-        self.hash = self.hash.wrapping_add(hash_of("parked", &input.encode_to_vec()));
+        let input = self.include("parked", input);
         let key: Arc<str> = input.key.as_str().into();
         let mut inputs = self.parked.get(&key).cloned().unwrap_or_default();
-        inputs.push_back(Arc::new(input));
+        inputs.push_back(input);
         self.parked.insert(key, inputs);
     }
 
@@ -519,10 +526,8 @@ impl State {
     }
 
     fn add_deferred(&mut self, sender: pb::Sender) {
-        self.hash = self.hash.wrapping_add(hash_of("deferred", &sender.encode_to_vec()));
-        // Copied, because the id may keep the memory of its whole batch.
-        let command_id = Bytes::copy_from_slice(&sender.command_id);
-        self.deferred.insert(command_id.clone(), Arc::new(pb::Sender { command_id, ..sender }));
+        let sender = self.include("deferred", sender);
+        self.deferred.insert(sender.command_id.clone(), sender);
     }
 
     fn remove_deferred(&mut self, command_id: &Bytes) {
@@ -532,8 +537,8 @@ impl State {
 
     fn add_skipped(&mut self, event: pb::SkippedEvent) {
         self.remove_skipped(&event.topic, event.partition, event.offset);
-        self.hash = self.hash.wrapping_add(hash_of("skipped", &event.encode_to_vec()));
-        self.skipped.push_back(Arc::new(event));
+        let event = self.include("skipped", event);
+        self.skipped.push_back(event);
     }
 
     fn remove_skipped(&mut self, topic: &str, partition: u32, offset: u64) {
@@ -649,6 +654,12 @@ pub(crate) fn stable_cause(step: &pb::Step) -> Option<Cause> {
     Some(cause)
 }
 
+/// Decodes a message into memory of its own. The byte fields of a message from a batch or a checkpoint are slices of it, and would keep
+/// all of it in memory.
+fn own_copy<M: Message + Default>(encoded: &[u8]) -> Arc<M> {
+    Arc::new(M::decode(encoded).expect("the message was just encoded"))
+}
+
 fn queue_of(timer: &pb::Timer) -> Option<EffectQueue> {
     timer.effect.as_ref().map(|effect| EffectQueue { effect: effect.name.clone(), name: effect.queue.clone() })
 }
@@ -656,4 +667,37 @@ fn queue_of(timer: &pb::Timer) -> Option<EffectQueue> {
 /// The key whose later inputs wait behind this dead letter. `None` for an effect, because effects have no order.
 fn blocked_key(letter: &pb::DeadLetter) -> Option<Arc<str>> {
     letter.input.as_ref().filter(|input| input.effect.is_none()).map(|input| input.key.as_str().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_does_not_keep_batch_of_applied_step() {
+        let bytes = || Bytes::from_static(b"bytes");
+        let input = || pb::Input { command: bytes(), ..pb::Input::default() };
+        let client = pb::Client { command_id: bytes(), ..pb::Client::default() };
+        let letter = pb::DeadLetter { input: Some(input()), client: Some(client), ..pb::DeadLetter::default() };
+        let timer = pb::Timer { command: bytes(), ..pb::Timer::default() };
+        let effect = pb::Timer { effect: Some(pb::Effect::default()), ..timer.clone() };
+        let sender = pb::Sender { command_id: bytes(), ..pb::Sender::default() };
+        let steps = [
+            ("timer", pb::Step { timers: vec![timer], ..pb::Step::default() }),
+            ("effect", pb::Step { timers: vec![effect], ..pb::Step::default() }),
+            ("dead letter", pb::Step { dead_letters: vec![letter], ..pb::Step::default() }),
+            ("parked input", pb::Step { parks: Some(input().into()), ..pb::Step::default() }),
+            ("deferred reply", pb::Step { defers: Some(sender.into()), ..pb::Step::default() }),
+        ];
+
+        for (what, step) in steps {
+            let mut state = State::with_partition(Box::new(()), true);
+            let batch = Bytes::from(step.encode_to_vec());
+
+            state.apply_step(&pb::Step::decode(batch.clone()).expect("the step was just encoded"));
+
+            assert_ne!(state.hash, 0, "{what}");
+            assert!(batch.is_unique(), "{what}");
+        }
+    }
 }
