@@ -39,7 +39,7 @@ pub struct Limits {
     /// further keys are refused.
     pub keys: u64,
     /// Size of a file that is deleted when the disk is full, so that votes, trims and the cluster map can be written.
-    /// 0: no such file.
+    /// It is never larger than a segment. 0: no such file.
     pub reserve_bytes: u64,
     /// Appends are refused as full if less than this share of the file system is free, and always below two segments
     /// plus the space that checkpoints need before a log can be purged.
