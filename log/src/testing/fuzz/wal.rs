@@ -79,7 +79,7 @@ pub fn wal(data: &[u8]) {
     for _ in 0..1 + number(&mut input, 4) {
         forged |= damage_files(&mut input, &mut files);
     }
-    let found = open(&files, supplied);
+    let found = open(&files, supplied, forged);
     if forged {
         // With valid checksums any history can be forged. The node must not crash; nothing else is guaranteed.
         return;
@@ -285,7 +285,7 @@ fn open_wal(disk: &Arc<dyn Disk>, supplied: bool) -> Result<Wal, OpenError> {
 
 /// Opens a WAL with these files and returns its state. `None` if it refuses to open, or to read some entries. Also
 /// checks that an offline reader finds the same, that a refusal changes no file, and that appends work afterwards.
-fn open(files: &Files, supplied: bool) -> Option<State> {
+fn open(files: &Files, supplied: bool, forged: bool) -> Option<State> {
     let files = files.clone();
     on_node(|sim| async move {
         let disk = sim.env(1).disk;
@@ -299,10 +299,17 @@ fn open(files: &Files, supplied: bool) -> Option<State> {
             assert!(now == before, "{when} changed files");
         };
         unchanged("offline reading");
-        let Ok(wal) = open_wal(&disk, supplied) else {
-            unchanged("a refusal");
-            assert!(offline.is_none(), "the offline reader accepts a log that the node refuses");
-            return None;
+        let wal = match open_wal(&disk, supplied) {
+            Ok(wal) => wal,
+            Err(refusal) => {
+                unchanged("a refusal");
+                // The node may refuse a forged footer. If its table is damaged, too, the offline reader skips it.
+                assert!(
+                    forged || offline.is_none(),
+                    "the offline reader accepts a log that the node refuses: {refusal}"
+                );
+                return None;
+            }
         };
         // The identity file is not checked here.
         let opened = State::readable(&wal);
