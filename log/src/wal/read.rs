@@ -72,7 +72,7 @@ impl Reader<'_> {
     /// Reads the header of an entry's frame.
     pub(crate) fn read_header(&self, location: FrameLocation, index: u64) -> io::Result<Header> {
         let mut bytes = [0; HEADER_LEN];
-        self.files.segments.reader(location.file)?.read_exact_at(location.offset, &mut bytes)?;
+        self.read_frames(location, &mut bytes)?;
         self.header(&bytes, location, index)
     }
 
@@ -103,11 +103,13 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads a table from the file that has it. `None` if it does not verify.
+    /// Reads a table from the file that has it. `None` if it does not verify, or if the file ends too early.
     pub(crate) fn read_table(&self, file: FileId, block: &TableBlock) -> io::Result<Option<Table>> {
         let mut bytes = vec![0; block.count as usize * Slot::LEN];
-        self.files.segments.reader(file)?.read_exact_at(block.at.offset, &mut bytes)?;
-        Ok(decode_table(&bytes, block))
+        match self.files.segments.reader(file)?.read_exact_at(block.at.offset, &mut bytes) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+            read => read.map(|()| decode_table(&bytes, block)),
+        }
     }
 
     /// Loads the table of the entries in a file. If the table is corrupt, nothing is lost, because it can be rebuilt from
@@ -174,7 +176,7 @@ impl Reader<'_> {
     fn read_run(&self, run: &[(LogId, FrameLocation)], entries: &mut Vec<WalEntry>) -> io::Result<()> {
         let (Some(&(_, first)), Some(&(_, last))) = (run.first(), run.last()) else { return Ok(()) };
         let mut bytes = BytesMut::zeroed((end(last) - first.offset) as usize);
-        self.files.segments.reader(first.file)?.read_exact_at(first.offset, &mut bytes)?;
+        self.read_frames(first, &mut bytes)?;
         let bytes = bytes.freeze();
 
         for &(id, location) in run {
@@ -182,6 +184,16 @@ impl Reader<'_> {
             entries.push(self.entry(bytes.slice(at..at + frame_len(location.len.into()) as usize), id, location)?);
         }
         Ok(())
+    }
+
+    /// Fills `bytes` from the frame at `first` on.
+    fn read_frames(&self, first: FrameLocation, bytes: &mut [u8]) -> io::Result<()> {
+        match self.files.segments.reader(first.file)?.read_exact_at(first.offset, bytes) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(self.damaged(first, format!("the file ends within the next {} bytes", bytes.len())))
+            }
+            read => read,
+        }
     }
 
     fn entry(&self, frame: Bytes, id: LogId, location: FrameLocation) -> io::Result<WalEntry> {

@@ -274,6 +274,52 @@ fn read_with_corrupt_table_uses_frames_or_fails() {
     });
 }
 
+/// The files of a closed WAL in which two partitions span several segments.
+fn sealed_segments() -> Image {
+    on_node(1, |sim| async move {
+        let wal = open(&sim).unwrap();
+        for index in 0..30 {
+            append(&wal.partition(P), vec![payload_entry(1, index, vec![index as u8; 900])]).await.unwrap();
+            append(&wal.partition(Q), entries(1, index..index + 1)).await.unwrap();
+        }
+        wal.close().await;
+        image(&sim.env(1).disk)
+    })
+}
+
+#[test]
+fn segment_that_ends_inside_its_footer_loses_nothing() {
+    let image = sealed_segments();
+    let good = recovered(&image).unwrap();
+    let (name, footer) = super::damage::footers(&image).remove(0);
+
+    for len in footer.step_by(8) {
+        let mut cut = image.clone();
+        cut.get_mut(&name).unwrap().truncate(len);
+        assert_eq!(recovered(&cut).unwrap(), good, "{name} has {len} bytes");
+    }
+}
+
+#[test]
+fn read_beyond_end_of_segment_names_the_file() {
+    let image = sealed_segments();
+    on_node(1, |sim| async move {
+        let disk = sim.env(1).disk;
+        restore(&disk, &image);
+        let wal = open(&sim).unwrap();
+        let log = wal.partition(P);
+        // This read loads the table, so that the next one fails at the frame.
+        log.entries(0..1, 1).unwrap();
+
+        let (name, bytes) = image.first_key_value().unwrap();
+        write_file(&disk, &Path::new(DIR).join("wal").join(name), &bytes[..4096]);
+        let error = log.entries(0..1, 1).unwrap_err();
+
+        assert!(error.to_string().contains(name), "{error}");
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+    });
+}
+
 #[test]
 fn unreadable_log_hash_is_not_corruption() {
     on_node(1, |sim| async move {
