@@ -455,8 +455,9 @@ impl Wal {
     }
 
     /// Asks the thread that preallocates files to delete a preallocated file, for a caller that needs space in order to free more.
+    /// The caller must need no more than the low threshold.
     pub(crate) fn request_space(&self) -> SpaceRequest {
-        self.inner.shared.supply.request_space()
+        self.inner.shared.supply.request_space(0)
     }
 
     /// Writes the committed positions now, instead of along with the next batch. Does not wait for that.

@@ -33,7 +33,7 @@ use std::{
     future, io,
     path::Path,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     time::Duration,
 };
 use tokio::sync::{Notify, oneshot};
@@ -89,7 +89,7 @@ pub(crate) struct NewSegment {
 /// While this exists, the supplier does not take back the space that it has freed for [`Supply::request_space`].
 #[must_use]
 pub(crate) struct SpaceRequest {
-    _count: Arc<()>,
+    _bytes: Arc<u64>,
 }
 
 /// Manages the preallocated files of a WAL. Its writer and its supplier share it.
@@ -100,8 +100,6 @@ pub(crate) struct Supply {
     wake: Notify,
     /// Locked while the spare is taken or deleted.
     spare: Mutex<()>,
-    /// Each [`SpaceRequest`] has a clone.
-    requests: Arc<()>,
 }
 
 #[derive(Default)]
@@ -110,6 +108,8 @@ struct State {
     space: Space,
     /// See [`Supply::request_space`].
     is_space_requested: bool,
+    /// The free space that each [`SpaceRequest`] needs, in bytes.
+    requests: Vec<Weak<u64>>,
     ended: bool,
 }
 
@@ -127,7 +127,6 @@ impl Supply {
             state: Mutex::default(),
             wake: Notify::new(),
             spare: Mutex::default(),
-            requests: Arc::default(),
         }
     }
 
@@ -158,11 +157,22 @@ impl Supply {
     }
 
     /// Asks the supplier to delete the reserve, or else the spare. Keep the result until the work that needs the space is done.
-    pub(super) fn request_space(&self) -> SpaceRequest {
-        let request = SpaceRequest { _count: self.requests.clone() };
-        self.state().is_space_requested = true;
+    /// Until then, a new file must leave `bytes` free, and at least the low threshold, which is enough for any purge.
+    pub(super) fn request_space(&self, bytes: u64) -> SpaceRequest {
+        let bytes = Arc::new(bytes);
+        let mut state = self.state();
+        state.requests.retain(|request| request.strong_count() > 0);
+        state.requests.push(Arc::downgrade(&bytes));
+        state.is_space_requested = true;
+        drop(state);
+
         self.wake();
-        request
+        SpaceRequest { _bytes: bytes }
+    }
+
+    /// The most that any request needs. `None` without requests.
+    fn requested_bytes(&self) -> Option<u64> {
+        self.state().requests.iter().filter_map(Weak::upgrade).map(|bytes| *bytes).max()
     }
 
     /// Whether there is space for writes that lead to deletions, even if clients are refused.
@@ -349,6 +359,10 @@ impl Supply {
             self.update(|gauge| gauge.reserve = Preallocation::NoSpace);
             return Ok(());
         }
+        // Somebody may have removed the reserve. If it still counted, the cleaner would ask for it without end.
+        if self.options.is_some_and(|options| options.reserve_bytes > 0) {
+            self.update(|gauge| gauge.reserve = Preallocation::NoSpace);
+        }
 
         let _spare = self.spare.lock().expect("nothing panics while it holds the spare");
         if self.state().gauge.spare == Preallocation::Ready {
@@ -394,9 +408,9 @@ impl Supply {
             return Ok(());
         }
 
-        // A file takes at most half of what is free. During a request it must also leave the low threshold, which is enough for any purge.
+        // A file takes at most half of what is free. It must also leave what was requested.
         let low = self.thresholds(gauge.total, gauge.for_checkpoints).low;
-        let requested = if Arc::strong_count(&self.requests) > 1 { low } else { 0 };
+        let requested = self.requested_bytes().map_or(0, |bytes| bytes.max(low));
         if gauge.spare != Preallocation::Ready {
             let usable = gauge.free.saturating_sub(requested.max(self.segment_bytes));
             let made = preallocate(segments, SPARE, self.segment_bytes, usable)?;

@@ -155,8 +155,9 @@ impl Cleaner {
         let would_choose = |free| policy.is_low && !Policy { free, ..policy }.choose(&survey).is_empty();
         self.lacks_space = chosen.is_empty() && would_choose(u64::MAX);
         if chosen.is_empty() {
-            if would_choose(policy.free + supply.preallocated_bytes()) {
-                self.space_request = Some(supply.request_space());
+            let attainable = policy.free + supply.preallocated_bytes();
+            if would_choose(attainable) {
+                self.space_request = Some(supply.request_space(attainable));
             } else if self.failed.is_empty() && self.space_request.take().is_some() {
                 supply.wake();
             }

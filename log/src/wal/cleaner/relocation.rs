@@ -62,7 +62,8 @@ impl Cleaner {
             };
 
             if is_out_of_space(&error) {
-                self.space_request = Some(self.shared.supply.request_space());
+                let needed = sources.iter().map(Extent::max_bytes).sum();
+                self.space_request = Some(self.shared.supply.request_space(needed));
             }
             tracing::warn!(partition = %core.id(), %error, "cannot copy entries out of an old file, retrying later");
             self.failed.extend(failed.into_iter().map(|file| (file, Instant::now())));

@@ -88,6 +88,47 @@ fn reserve_is_back_after_a_relocation_although_the_disk_stays_low() {
     });
 }
 
+/// A WAL with an old segment whose only entry is larger than the low threshold of free space, which is two segments.
+async fn with_huge_entry(sim: &Sim) -> TestWal {
+    let wal = open_with(sim, supplied()).unwrap();
+    commit(&wal.partition(P), 40_000).await;
+    fill(&wal, 4, false).await;
+    purge_all(sim, &wal.partition(Q)).await;
+    assert_eq!(wal.stats().relocated_bytes, 0);
+    wal
+}
+
+#[test]
+fn relocation_larger_than_the_low_threshold_gets_the_space_it_asks_for() {
+    for free in [16 << 10, 20 << 10, 24 << 10, 28 << 10] {
+        on_node(1, |sim| async move {
+            let wal = with_huge_entry(&sim).await;
+
+            sim.set_disk_capacity(1, Some(sim.disk_used(1) + free));
+            sim.sleep(SETTLE).await;
+
+            assert!(wal.stats().relocated_bytes > 40_000, "{free} bytes are free");
+        });
+    }
+}
+
+#[test]
+fn reserve_that_somebody_removed_is_not_requested_forever() {
+    on_node(1, |sim| async move {
+        let wal = with_huge_entry(&sim).await;
+        let disk = sim.env(1).disk;
+        disk.remove_file(&files(&sim, "reserve")[0]).unwrap();
+        disk.sync_dir(&Path::new(DIR).join("wal")).unwrap();
+
+        // The copy would fit with the spare and the reserve, but not with the spare alone: other garbage must go first.
+        sim.set_disk_capacity(1, Some(sim.disk_used(1) + (20 << 10)));
+        sim.sleep(SETTLE).await;
+
+        assert!(wal.stats().relocated_bytes > 40_000);
+        assert_eq!(files(&sim, "reserve").len(), 1);
+    });
+}
+
 #[test]
 fn golden_cold_file() {
     on_node(1, |sim| async move {
