@@ -1,7 +1,8 @@
 //! Compares the views of the topics with the logs and with each other at the end of a run.
 //!
 //! The views went through every fault of their nodes, and were damaged at every crash. They are functions of the logs,
-//! so they must be equal on all replicas.
+//! so they must be equal on all replicas. The exception is the index by time of a compacted log: it counts batches without records,
+//! which a compaction removes. There, only its lookups are checked.
 use super::{
     phases::all_partitions,
     run::{CallOutcome, Run, TOPIC},
@@ -10,7 +11,9 @@ use super::{
 };
 use corduroy_log::{
     Consistency, Log, LogError, Partition, Record, Timestamp,
-    world::{Direction, Pair},
+    testing::Probe,
+    view::ViewReader,
+    world::{Direction, Pair, StoreError, Tree},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,14 +22,19 @@ use std::{
     time::Duration,
 };
 
-/// The view, and its trees.
 const VIEW: &str = "topics";
-const TREES: [&str; 3] = ["times", "tail", "keys"];
 /// Number of attempts to read a view, which may be rebuilding.
 const ATTEMPTS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(500);
 /// The time of every n-th record is looked up.
 const SAMPLE: usize = 17;
+
+/// What the view of one replica has of a partition.
+struct Content {
+    by_key: Vec<Pair>,
+    /// `None` if the log is compacted.
+    by_time: Option<Vec<Pair>>,
+}
 
 /// Looks up every key and some times on every replica, and compares the views of all replicas.
 pub(super) async fn compare(run: &Arc<Run>) -> CheckResult {
@@ -49,20 +57,26 @@ pub(super) async fn compare(run: &Arc<Run>) -> CheckResult {
 
 /// Checks the view of each replica, and describes the first difference between two of them.
 async fn find_difference(run: &Arc<Run>, topic: &str, partition: u32) -> Result<Option<String>, Violation> {
-    let mut views = Vec::new();
+    let (mut by_key, mut by_time) = (Vec::new(), Vec::new());
     for node in run.machines() {
         if run.state().is_damaged(node) {
             continue;
         }
         let place = format!("{topic}/{partition} on node {node}");
-        views.extend(check_view(run, node, topic, partition, &place).await?.map(|pairs| (place, pairs)));
+        let Some(content) = check_view(run, node, topic, partition, &place).await? else { continue };
+        by_time.extend(content.by_time.map(|pairs| (place.clone(), pairs)));
+        by_key.push((place, content.by_key));
     }
+    Ok(first_difference(&by_time).or_else(|| first_difference(&by_key)))
+}
 
-    let Some(((first, expected), others)) = views.split_first() else { return Ok(None) };
-    Ok(others.iter().find(|(_, pairs)| pairs != expected).map(|(place, pairs)| {
+/// Takes the name and the pairs of each replica.
+fn first_difference(views: &[(String, Vec<Pair>)]) -> Option<String> {
+    let ((first, expected), others) = views.split_first()?;
+    others.iter().find(|(_, pairs)| pairs != expected).map(|(place, pairs)| {
         let same = pairs.iter().zip(expected).take_while(|(own, other)| own == other).count();
         format!("{place}: pair {same} of its view is {:?}, but {first} has {:?}", pairs.get(same), expected.get(same))
-    }))
+    })
 }
 
 fn rebuilds(log: &Log) -> u64 {
@@ -76,7 +90,7 @@ async fn check_view(
     topic: &str,
     partition: u32,
     place: &str,
-) -> Result<Option<Vec<Pair>>, Violation> {
+) -> Result<Option<Content>, Violation> {
     let mut last = String::new();
     for _ in 0..ATTEMPTS {
         let name = topic.to_owned();
@@ -84,12 +98,12 @@ async fn check_view(
         let looked = run.call(node, async move |log: Log| {
             let partition = log.partition(&name, partition)?;
             let (wrong, compared) = find_mismatch(&partition, by_key).await?;
-            Ok((wrong, compared, view_pairs(&partition).await?))
+            Ok((wrong, compared, view_content(partition).await?))
         });
         match looked.await {
-            CallOutcome::Answered(Ok((None, compared, pairs))) => {
+            CallOutcome::Answered(Ok((None, compared, content))) => {
                 run.state().tally.note(Event::LookedUp, compared);
-                return Ok(Some(pairs));
+                return Ok(Some(content));
             }
             CallOutcome::Answered(Ok((Some(wrong), ..))) => {
                 return Err(Violation::new(Invariant::Views, format_args!("{place}: {wrong}")));
@@ -153,13 +167,15 @@ async fn offsets_of_key(partition: &Partition, key: &[u8]) -> Result<Vec<u64>, L
     }
 }
 
-/// The view's content for the partition.
-async fn view_pairs(partition: &Partition) -> Result<Vec<Pair>, LogError> {
-    let everything = |reader: &corduroy_log::view::ViewReader<'_>| {
-        let all = (Bound::Unbounded, Bound::Unbounded);
-        let pairs: Result<Vec<_>, _> =
-            TREES.iter().map(|tree| reader.range(tree, all, Direction::Ascending, usize::MAX)).collect();
-        Ok(pairs?.concat())
+async fn view_content(partition: Partition) -> Result<Content, LogError> {
+    let everything = |reader: &ViewReader<'_>| {
+        let pairs = |tree: Tree| -> Result<_, StoreError> {
+            reader.range(tree, (Bound::Unbounded, Bound::Unbounded), Direction::Ascending, usize::MAX)
+        };
+        Ok((pairs("keys")?, [pairs("times")?, pairs("tail")?].concat()))
     };
-    partition.read_view(VIEW, Consistency::Stale, everything).await
+    let (by_key, by_time) = partition.read_view(VIEW, Consistency::Stale, everything).await?;
+
+    let is_whole = Probe::new(partition).purged().is_none();
+    Ok(Content { by_key, by_time: is_whole.then_some(by_time) })
 }
