@@ -67,6 +67,13 @@ async fn find_difference(run: &Arc<Run>, topic: &str, partition: u32) -> Result<
         by_time.extend(content.by_time.map(|pairs| (place.clone(), pairs)));
         by_key.push((place, content.by_key));
     }
+
+    if by_key.len() > 1 {
+        let compared = if by_time.len() > 1 { by_time.len() } else { 0 };
+        let mut state = run.state();
+        state.tally.note(Event::TimesCompared, compared as u64);
+        state.tally.note(Event::TimesSkipped, (by_key.len() - compared) as u64);
+    }
     Ok(first_difference(&by_time).or_else(|| first_difference(&by_key)))
 }
 
@@ -176,6 +183,7 @@ async fn view_content(partition: Partition) -> Result<Content, LogError> {
     };
     let (by_key, by_time) = partition.read_view(VIEW, Consistency::Stale, everything).await?;
 
+    // These topics have no retention, so only a compaction purges them.
     let is_whole = Probe::new(partition).purged().is_none();
     Ok(Content { by_key, by_time: is_whole.then_some(by_time) })
 }

@@ -84,6 +84,10 @@ pub enum Event {
     DisksRead,
     /// Lookups by key and time that were compared with the logs.
     LookedUp,
+    /// Replicas whose index by time was compared with that of another replica.
+    TimesCompared,
+    /// Replicas whose index by time was not compared, because they or all others are compacted.
+    TimesSkipped,
     /// Views that were rebuilt by the last start of their node.
     Rebuilt,
     /// Operations outside of the time around faults.
@@ -134,7 +138,7 @@ pub enum Event {
 
 impl Event {
     /// All events.
-    pub const ALL: [Event; 42] = [
+    pub const ALL: [Event; 44] = [
         Event::Acknowledged,
         Event::Refused,
         Event::Unknown,
@@ -154,6 +158,8 @@ impl Event {
         Event::DamageOpened,
         Event::DisksRead,
         Event::LookedUp,
+        Event::TimesCompared,
+        Event::TimesSkipped,
         Event::Rebuilt,
         Event::Quiet,
         Event::QuietDone,
@@ -183,10 +189,10 @@ impl Event {
     const CHANGES: [Event; 5] = [Event::Joined, Event::Replaced, Event::Removed, Event::Kept, Event::Altered];
 
     /// Number of runs that together must have had the event. `None`: it is too rare, because no other fault may happen
-    /// at the same time.
+    /// at the same time, or it adds nothing to a run.
     fn needed_runs(self) -> Option<u64> {
         match self {
-            Event::Deposed => None,
+            Event::Deposed | Event::TimesSkipped => None,
             Event::Repaired => Some(10 * MANY),
             event if Event::CHANGES.contains(&event) => Some(10 * MANY),
             _ => Some(MANY),
