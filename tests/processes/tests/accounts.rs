@@ -1,5 +1,5 @@
 //! Customer accounts on three real nodes: every node returns the same sequence of events.
-use crate::harness::{AssertNode as _, Cluster, HttpClient, HttpResponse};
+use crate::harness::{Cluster, HttpClient, HttpResponse};
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
@@ -85,7 +85,7 @@ async fn account_readers_on_all_nodes_see_the_same_gapless_events() {
     assert!(of_order.values().all(|events| *events == ["OrderPlaced", "OrderCancelled"]), "{of_order:?}");
 
     // After all nodes were killed at once, the sequence is unchanged.
-    (1..=3).for_each(|node| cluster.node(node).kill());
+    cluster.kill_all();
     cluster.start_all();
     for node in 0..3 {
         assert_eq!(read_events(&callers, node, &customer, until).await, sequences[0], "node {node}");

@@ -119,7 +119,7 @@ async fn activity_counts_are_unchanged_after_all_nodes_are_killed() {
         futures::future::join_all((0..3).map(|node| read_counts(&callers, node, "?consistency=stale"))).await;
     assert!(before.iter().all(|counts| *counts == (expected.clone(), 0)), "{before:?}");
 
-    (1..=3).for_each(|node| cluster.node(node).kill());
+    cluster.kill_all();
     cluster.start_all();
     for node in 0..3 {
         assert_eq!(final_counts(&callers, node).await, expected);

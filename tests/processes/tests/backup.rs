@@ -52,7 +52,7 @@ async fn backup_under_checkouts_restores_to_balanced_books() {
     tokio::task::block_in_place(|| command(&cluster, 0, &["backup", &backup]));
     println!("{} checkouts before the backup, {} after it", before.len(), checkouts.results().len());
     checkouts.finish(&cluster).await;
-    (1..=3).for_each(|id| cluster.node(id).kill());
+    cluster.kill_all();
 
     // A restore that fails leaves its directory ready for the next one.
     let full = Path::new(&backup).join(cluster.id.to_string()).join("full");
@@ -96,7 +96,7 @@ async fn directory_of_one_of_three_nodes_restores_the_shop() {
     checkouts.wait_for_results(20, &cluster).await;
     let before = checkouts.results();
     cluster.settle().await;
-    (1..=3).for_each(|id| cluster.node(id).kill());
+    cluster.kill_all();
     assert!(restore(1, &["--folder", &old], &new).contains("confirm with --yes"));
     assert!(restore(1, &[&old], &new).contains("has no backup"));
     let text = restore(0, &["--folder", &old, "--yes"], &cluster.dir().join("other"));

@@ -166,7 +166,7 @@ async fn nodes_restored_from_checkpoints_equal_node_with_full_replay() {
     let requests: Vec<AnsweredRequest> =
         future::join_all(customers).await.into_iter().flat_map(Result::unwrap).collect();
     cluster.settle().await;
-    cluster.nodes.iter_mut().for_each(crate::harness::AssertNode::kill);
+    cluster.kill_all();
     assert!(cluster.nodes[..2].iter().all(|node| !checkpoints(&node.data).is_empty()));
     assert_eq!(checkpoints(&cluster.node(3).data), Vec::<PathBuf>::new(), "node 3 must apply the whole log");
     tokio::task::block_in_place(|| cluster.start_all());

@@ -53,17 +53,21 @@ async fn records_survive_once_and_in_order_when_a_follower_is_killed() {
     run.check().await;
 }
 
+/// A single kill can come just after a write, when no record is only in memory. So there are several.
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_records_survive_killing_all_nodes_at_once() {
     let mut run = Run::start(Cluster::start(), PARTITIONS).await;
-    run.begin_fault("kill -9 of all three", Progress::BeforeAndAfter);
-    let old: Vec<u32> = run.cluster.pids();
-    run.cluster.nodes.iter_mut().for_each(crate::harness::AssertNode::kill);
-    run.faults.mark_fired();
-    run.cluster.start_all();
-    let new: Vec<u32> = run.cluster.pids();
-    assert!(old.iter().all(|pid| !new.contains(pid)), "new processes: {old:?}, then {new:?}");
-    run.end_fault();
+    for _ in 0..3 {
+        run.wait_for_progress().await;
+        run.begin_fault("kill -9 of all three", Progress::BeforeAndAfter);
+        let old: Vec<u32> = run.cluster.pids();
+        run.cluster.kill_all();
+        run.faults.mark_fired();
+        run.cluster.start_all();
+        let new: Vec<u32> = run.cluster.pids();
+        assert!(old.iter().all(|pid| !new.contains(pid)), "new processes: {old:?}, then {new:?}");
+        run.end_fault();
+    }
     run.check().await;
 }
 

@@ -126,7 +126,7 @@ async fn each_of_six_faults_has_a_command_that_names_it_and_an_alert() {
     growth.abort();
 
     check_bundle(&cluster, &[root.as_str(), token.as_str(), "private-key", "private-value"]);
-    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    cluster.kill_all();
     start(&mut cluster);
     says(&cluster, &["elections"], &[&lost, "it lost contact"]).await;
     says(&cluster, &["backups"], &[" complete ", "copies"]).await;

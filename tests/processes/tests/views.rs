@@ -284,7 +284,7 @@ async fn killed_deleted_corrupt_or_old_views_never_answer_wrongly() {
 
     // An older copy is valid: the view reads what it lacks from the log. So is the copy of another node, as long as the
     // log has all records that the copy has.
-    load.cluster.nodes.iter_mut().for_each(crate::harness::AssertNode::kill);
+    load.cluster.kill_all();
     let [first, second, third] = [1, 2, 3].map(|id| load.cluster.node(id).data.join("views"));
     for (from, to) in [(&old, &first), (&second, &third)] {
         fs::remove_dir_all(to).expect("the node is stopped");
@@ -292,7 +292,7 @@ async fn killed_deleted_corrupt_or_old_views_never_answer_wrongly() {
     }
     load.cluster.start_all();
     load.progress().await;
-    load.cluster.nodes.iter_mut().for_each(crate::harness::AssertNode::kill);
+    load.cluster.kill_all();
     load.cluster.start_all();
     load.judge().await;
 }

@@ -259,7 +259,7 @@ pub async fn lists_fail_without_views_while_orders_are_placed(
     shop: &PlacedOrders,
 ) {
     let folders: Vec<_> = cluster.nodes.iter().map(|node| node.data.join("views")).collect();
-    cluster.nodes.iter_mut().for_each(crate::harness::AssertNode::kill);
+    cluster.kill_all();
     for views in &folders {
         fs::remove_dir_all(views).expect("the node is down");
         fs::write(views, b"a file in its place").expect("it can be written");
@@ -278,7 +278,7 @@ pub async fn lists_fail_without_views_while_orders_are_placed(
     }
     shop.fill(callers, 240..250).await;
     // A running node tries again after a growing pause; a restarted one at once.
-    cluster.nodes.iter_mut().for_each(crate::harness::AssertNode::kill);
+    cluster.kill_all();
     for views in &folders {
         fs::remove_file(views).expect("the file exists");
     }

@@ -102,6 +102,15 @@ impl Cluster {
         self.nodes.iter_mut().for_each(NodeProcess::wait_ready);
     }
 
+    /// Kills all nodes with SIGKILL. They are frozen first. Otherwise the later ones would notice the first death, and their votes
+    /// would take to the disk what they had only in memory.
+    pub fn kill_all(&mut self) {
+        for node in &self.nodes {
+            assert!(node.pause(), "node {} exited before it was killed", node.id);
+        }
+        self.nodes.iter_mut().for_each(AssertNode::kill);
+    }
+
     /// Kills a node, calls `work` with the directory of its views, restarts the node, and waits until all are ready.
     pub fn with_node_down(&mut self, id: u64, work: impl FnOnce(&Path)) {
         self.node(id).kill();
