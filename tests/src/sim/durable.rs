@@ -80,15 +80,21 @@ impl Watch {
             group.note_reset(node, found.last_before_reset);
             return found.last_before_reset >= group.newest();
         }
-        let read = |index: u64| wal.entries(found.id, index..index + 1, 1).ok()?.into_iter().next();
+        let read = |index: u64| wal.entries(found.id, index..index + 1, 1).map(|entries| entries.into_iter().next());
         let has = |entry: LogId| {
-            let purged = found.purged.is_some_and(|purged| purged.index >= entry.index);
-            purged || read(entry.index).is_some_and(|read| read.id == entry)
+            if found.purged.is_some_and(|purged| purged.index >= entry.index) {
+                return true;
+            }
+            match read(entry.index) {
+                Ok(read) => read.is_some_and(|read| read.id == entry),
+                // The node has stored the entry, and a fault has destroyed it since.
+                Err(_) => run.state().is_damaged(node) && found.last >= Some(entry),
+            }
         };
         group.note_disk(node, found.last, has);
         // In most runs the members never change, so nobody could begin a log of its own.
         if run.settings.spares > 0
-            && let Some(first) = read(0)
+            && let Ok(Some(first)) = read(0)
             && *group.first.get_or_insert_with(|| first.clone()) != first
         {
             let what = format_args!("{name} on node {node} has another first entry than an earlier replica");

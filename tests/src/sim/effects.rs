@@ -85,12 +85,14 @@ impl FaultTargets {
     }
 }
 
-/// Whether a node leads a partition that another node follows.
+/// Whether a node leads a partition that another node follows, and reaches that node without a detour.
 fn leads_over(run: &Run, leader: NodeId, follower: NodeId) -> bool {
-    let partitions = run.cluster.log(leader).map(|log| log.partitions()).unwrap_or_default();
-    let led = partitions.into_iter().map(|partition| partition.info()).filter(|info| info.role == Role::Leader);
     let follower = run.state().members.get(&follower).copied();
-    led.map(|info| info.replicas).any(|replicas| follower.is_some_and(|follower| replicas.contains(&follower)))
+    let (Some(log), Some(follower)) = (run.cluster.log(leader), follower) else { return false };
+
+    let mut partitions = log.partitions().into_iter().map(|partition| partition.info());
+    let is_followed = partitions.any(|info| info.role == Role::Leader && info.replicas.contains(&follower));
+    is_followed && !log.detours().contains_key(&follower)
 }
 
 /// Whether a fault of this kind and duration must have an effect if [`FaultTargets::can_take_effect`]: heartbeats use

@@ -40,6 +40,7 @@ pub(super) async fn inflict(run: Arc<Run>, fault: Fault) {
     let led = (0..run.settings.partitions).any(|partition| run.cluster.leader(TOPIC, partition) == Some(victims[0]));
     let replicas = run.cluster.log(victims[0]).map(|log| log.partitions()).unwrap_or_default();
     let is_quiet = replicas.into_iter().any(|replica| Probe::new(replica).is_quiet());
+    let blackouts = run.state().blackouts;
     run.state().links.extend(&targets.links);
     run_fault(&run, &fault, &victims, &targets).await;
     run.state().release_links(&targets.links);
@@ -49,7 +50,8 @@ pub(super) async fn inflict(run: Arc<Run>, fault: Fault) {
             start(&run, *victim).await;
         }
     }
-    let lively = lively && targets.can_take_effect(&run);
+    let is_masked = fault.kind != FaultKind::PowerCutAll && run.state().blackouts > blackouts;
+    let lively = lively && !is_masked && targets.can_take_effect(&run);
     let effects = targets.effects(&run, fault.kind) - before;
     run.sim().trace(format_args!("ended {fault}: {effects} effects"));
     let ended = run.now();
@@ -116,6 +118,7 @@ async fn run_fault(run: &Arc<Run>, fault: &Fault, victims: &[NodeId], targets: &
             restart_after(run, node, fault.lasts).await;
         }
         FaultKind::PowerCutAll => {
+            run.state().blackouts += 1;
             // Also nodes that another fault has killed. That fault restarts them.
             for node in run.machines() {
                 cluster.power_cut(node);

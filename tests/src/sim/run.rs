@@ -72,6 +72,8 @@ pub(super) struct RunState {
     pub(super) damaged: Option<DamagedNode>,
     /// Nodes with an exclusive fault.
     pub(super) busy: BTreeSet<NodeId>,
+    /// Number of times that all nodes have lost power, also those with an exclusive fault.
+    pub(super) blackouts: u64,
     /// Links affected by faults, once for each fault.
     pub(super) links: Vec<(NodeId, NodeId)>,
     /// Nodes that may halt because their disk was told to fail.
