@@ -178,7 +178,7 @@ impl Mover {
     /// The plans of these partitions, from one version of the map. The list of replicas that a `Partition` stores may be older, so
     /// it is not used.
     fn targets<'a>(&self, partitions: impl Iterator<Item = &'a Partition>) -> BTreeMap<PartitionId, Target> {
-        let Controller { hosted, map, members, .. } = &*self.controller;
+        let Controller { host, hosted, map, members, .. } = &*self.controller;
         let voters = hosted.partition(PartitionId::CLUSTER).map(|cluster| cluster.membership().voters);
         let from: Vec<NodeId> = voters.into_iter().flatten().next_back().unwrap_or_default().into_iter().collect();
         let absences = self.observe_absences();
@@ -188,16 +188,22 @@ impl Mover {
         if let Some(absences) = absences {
             let voters = next_voters(&map, &members.active_in(&map), &from, &absences);
             let learners = members.ids_in(&map).into_iter().filter(|node| !voters.contains(node)).collect();
-            let plan = GroupPlan { voters, learners, version: None };
+            let plan = GroupPlan { voters, learners, lost: Vec::new(), version: None };
             targets.insert(PartitionId::CLUSTER, Target { from, plan });
         }
 
+        let is_connected = |node: NodeId| node == host.node || host.peers.is_connected(node);
         let topics = BTreeMap::from_iter(map.topics.values().map(|topic| (topic.id, topic)));
         for id in partitions.map(Partition::id) {
             let Some(topic) = topics.get(&id.topic()) else { continue };
             let Some(partition) = topic.partitions.get(id.partition() as usize) else { continue };
             let version = partition.target.is_some().then_some(partition.version);
-            let plan = GroupPlan { voters: map.leader_order(topic, partition), learners: Vec::new(), version };
+            let voters = map.leader_order(topic, partition);
+            let is_lost = |node: &NodeId| {
+                partition.replicas.contains(node) && map.must_vacate(topic, *node) && !is_connected(*node)
+            };
+            let lost = voters.iter().copied().filter(is_lost).collect();
+            let plan = GroupPlan { voters, learners: Vec::new(), lost, version };
             targets.insert(id, Target { from: partition.replicas.clone(), plan });
         }
         targets

@@ -25,6 +25,8 @@ pub(super) struct GroupPlan {
     pub voters: Vec<NodeId>,
     /// Members without a vote.
     pub learners: Vec<NodeId>,
+    /// Those of `voters` that have a replica according to the cluster map, must give it up, and are not connected.
+    pub lost: Vec<NodeId>,
     /// Identifies this plan in the cluster map (the replicated metadata), to which the leader reports when it is reached. `None`:
     /// the map expects no report.
     pub version: Option<Offset>,
@@ -86,8 +88,14 @@ pub(super) fn next_step(view: &GroupView) -> Step {
         return view.successor(newest).map_or_else(no_leader, Step::HandOver);
     }
 
-    // New nodes become learners before they get a vote.
     let members: BTreeSet<NodeId> = planned.iter().chain(&view.plan.learners).copied().collect();
+
+    // A plan can change after the group has reached it, and before the map knows that. The new plan may then keep a lost node that the
+    // group has removed. That node never copies the log, so the group goes on without it, and the next plan replaces it.
+    planned.retain(|node| newest.contains(node) || !view.plan.lost.contains(node));
+    let left_out = view.plan.voters.len() - planned.len();
+
+    // New nodes become learners before they get a vote.
     if *newest == planned && *nodes == members {
         return view.plan.version.map_or(Step::Done, Step::Report);
     }
@@ -110,8 +118,12 @@ pub(super) fn next_step(view: &GroupView) -> Step {
 
     // With the next entry, the group needs a majority of the planned replicas, too.
     let ready = planned.iter().filter(|node| is_ready(node)).count();
-    if 2 * ready <= planned.len() {
-        return planned.iter().find_map(|node| view.trouble(*node)).map_or(Step::Copy, Step::Wait);
+    if 2 * ready <= planned.len() + left_out {
+        return planned
+            .iter()
+            .chain(&view.plan.lost)
+            .find_map(|node| view.trouble(*node))
+            .map_or(Step::Copy, Step::Wait);
     }
 
     if !planned.contains(&view.me) && view.successor(&planned).is_none() {

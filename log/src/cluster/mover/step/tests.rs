@@ -15,7 +15,7 @@ fn group(sets: &[&[NodeId]], learners: &[NodeId], plan: &[NodeId]) -> GroupView 
     let nodes: BTreeSet<NodeId> = voters.iter().flatten().chain(learners).copied().collect();
     let followers = nodes.iter().filter(|node| **node != 1).map(|node| (*node, READY)).collect();
     let membership = GroupMembership { voters, nodes, id: None, is_committed: true };
-    let plan = GroupPlan { voters: plan.to_vec(), learners: Vec::new(), version: Some(7) };
+    let plan = GroupPlan { voters: plan.to_vec(), learners: Vec::new(), lost: Vec::new(), version: Some(7) };
     GroupView { me: 1, membership, last: LAST, followers, plan }
 }
 
@@ -89,6 +89,27 @@ fn changed_plan_is_followed_after_running_change_is_complete() {
     assert_eq!(next_step(&group(&joint, &[], &[1, 2, 5])), appends(&[&[1, 2, 4]], &[1, 2, 4, 5]));
     let back: [&[NodeId]; 2] = [&[1, 2, 4], &[1, 2, 3]];
     assert_eq!(next_step(&group(&[&[1, 2, 4]], &[3], &[1, 2, 3])), appends(&back, &[1, 2, 3, 4]));
+}
+
+#[test]
+fn lost_node_that_the_group_has_removed_is_not_awaited() {
+    let step = |voters: &[NodeId], learners: &[NodeId], plan: &[NodeId]| {
+        let mut view = group(&[voters], learners, plan).with(3, DEAD);
+        view.plan.lost = vec![3];
+        next_step(&view)
+    };
+
+    // Node 4 has replaced node 3, but the map has missed that. Its next plan replaces node 2.
+    assert_eq!(step(&[1, 2, 4], &[3, 5], &[1, 5, 3]), appends(&[&[1, 2, 4], &[1, 5]], &[1, 2, 3, 4, 5]));
+    assert_eq!(step(&[1, 5], &[3], &[1, 5, 3]), Step::Report(7));
+    // Or it goes back to the old replicas.
+    assert_eq!(step(&[1, 2, 4], &[3], &[1, 2, 3]), appends(&[&[1, 2, 4], &[1, 2]], &[1, 2, 3, 4]));
+
+    // The lost node still counts for the majority of the plan.
+    assert_eq!(step(&[1, 4], &[3], &[1, 3]), waits("node 3 does not answer"));
+    assert_eq!(step(&[1], &[3], &[3]), waits("node 3 does not answer"));
+    // A lost node that still votes stays until a plan removes it.
+    assert_eq!(step(&[1, 2, 3], &[], &[1, 2, 3]), Step::Report(7));
 }
 
 #[test]
@@ -169,7 +190,7 @@ fn every_plan_is_reached_through_shared_voter_sets() {
         let membership =
             GroupMembership { voters: vec![from.clone()], nodes: from.clone(), id: None, is_committed: true };
         let followers = (1..=5).map(|node| (node, READY)).collect();
-        let plan = GroupPlan { voters: plan, learners: Vec::new(), version: Some(7) };
+        let plan = GroupPlan { voters: plan, learners: Vec::new(), lost: Vec::new(), version: Some(7) };
         let mut view = GroupView { me: leader, membership, last: LAST, followers, plan };
         let mut steps = 0;
         while next_step(&view) != Step::Report(7) {
