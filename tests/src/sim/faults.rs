@@ -36,9 +36,12 @@ pub(super) async fn inflict(run: Arc<Run>, fault: Fault) {
     };
     let targets = FaultTargets::of(&run, &fault, &victims);
     let before = targets.effects(&run, fault.kind);
-    let lively = targets.can_take_effect(&run);
+    // While a member is replaced, the others can be too few for a bridge or a ring.
+    let lacks_links = fault.kind.affects_links() && targets.links.is_empty();
+    let lively = !lacks_links && targets.can_take_effect(&run);
     let led = (0..run.settings.partitions).any(|partition| run.cluster.leader(TOPIC, partition) == Some(victims[0]));
     let replicas = run.cluster.log(victims[0]).map(|log| log.partitions()).unwrap_or_default();
+    let has_load = replicas.iter().any(|replica| replica.info().topic == TOPIC);
     let is_quiet = replicas.into_iter().any(|replica| Probe::new(replica).is_quiet());
     let blackouts = run.state().blackouts;
     run.state().links.extend(&targets.links);
@@ -69,8 +72,9 @@ pub(super) async fn inflict(run: Arc<Run>, fault: Fault) {
     counts.effective += u64::from(effects > 0);
     counts.quiet += u64::from(effects > 0 && is_quiet);
     counts.effects += effects;
-    // Without a majority there may be no writes.
-    let expected = lively && (alone || !fault.kind.needs_writes()) && must_take_effect(fault.kind, fault.lasts);
+    // Without a majority there may be no writes, and a node that has just joined may have no replica yet.
+    let has_writes = alone && has_load;
+    let expected = lively && (has_writes || !fault.kind.needs_writes()) && must_take_effect(fault.kind, fault.lasts);
     counts.ineffective += u64::from(effects == 0 && expected);
     // Damage is permanent.
     if !fault.kind.is_damage() || effects == 0 {

@@ -128,6 +128,8 @@ pub(super) async fn liveness(run: &Arc<Run>, plan: &Plan, watch: &mut Watch) -> 
                     let what = format_args!("{name}/{partition} {what} for {RECOVERY:?}");
                     return Err(Violation::new(Invariant::Liveness, what));
                 }
+                // A leader without a majority answers at once. Without a pause, no time would pass in which it could be replaced.
+                run.sim().sleep(CHECK_INTERVAL).await;
             }
             Ok(())
         };
