@@ -2,7 +2,7 @@
 use clap::Parser;
 use corduroy_tests::{
     driver::Bug,
-    mutations::{Catcher, Patch, Row, Simulator, Tree, table, write_between_markers},
+    mutations::{Catch, Catcher, Patch, Row, Simulator, Tree, table, write_between_markers},
 };
 use std::{fs, io, iter, num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Mutex, thread};
 
@@ -137,6 +137,7 @@ fn search(tree: &Tree, options: &Options, bug: &Row) -> Row {
     let Row { id, title, catcher, .. } = bug;
     let catch = |start: u64| {
         let result = tree.run(catcher, Some(id), 1 + start * 1_000_000, options.seeds);
+        let result = result.and_then(|catch| catch.map(|catch| confirm(tree, catcher, catch)).transpose());
         result.inspect_err(|error| eprintln!("error: {id}: {catcher}: {error}")).unwrap_or_default()
     };
     let starts = if let Catcher::Test(_) = catcher { 1 } else { options.starts };
@@ -144,6 +145,16 @@ fn search(tree: &Tree, options: &Options, bug: &Row) -> Row {
 
     eprintln!("{id}: {} by {catcher}: {title}", if row.is_caught() { "caught" } else { "NOT CAUGHT" });
     row
+}
+
+/// Checks that the bug is what has failed the seed of a catch: without it, that seed must pass.
+fn confirm(tree: &Tree, catcher: &Catcher, catch: Catch) -> io::Result<Catch> {
+    if let Catcher::Simulator(_) = catcher
+        && let Some(Catch { seed, violation, .. }) = tree.run(catcher, None, catch.seed, 1)?
+    {
+        return Err(io::Error::other(format!("seed {seed} also fails without the bug: {violation}")));
+    }
+    Ok(catch)
 }
 
 /// Like `filter_map`, on as many threads as there are jobs. The results have the order of the items.
