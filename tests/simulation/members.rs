@@ -400,6 +400,54 @@ fn three_nodes_become_five_and_three_others_without_loss() {
     });
 }
 
+/// Kills two nodes for good, lets `newcomers` machines join at new addresses, and removes the two in turn.
+fn remove_two_lost_nodes(nodes: u64, new: NewTopic, lost: [NodeId; 2], newcomers: u64) {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let cluster = SimCluster::new(&sim, nodes);
+        cluster.start().await;
+        let topic = cluster.create_topic(new).await.unwrap();
+        cluster.append(TOPIC, 0, vec![NewRecord::new("before")]).await.unwrap();
+
+        lost.into_iter().for_each(|node| cluster.wipe(node));
+        sim.sleep(5 * SECOND).await;
+        for machine in nodes + 1..=nodes + newcomers {
+            cluster.join(machine).await.unwrap();
+        }
+
+        let log = cluster.log(3).unwrap();
+        cluster.on(3, async move |log| log.remove_node(lost[0]).await).await.unwrap().unwrap();
+        let has_left = |node| log.members().iter().all(|member| member.address.id != node);
+        wait_until(&sim, "the first node has left", || has_left(lost[0])).await;
+        let removal = cluster.on(3, async move |log| log.remove_lost_node(lost[1]).await).await.unwrap().unwrap();
+        assert_eq!(removal.forced, [""; 0]);
+        wait_until(&sim, "the second node has left", || has_left(lost[1]) && log.pending_moves() == 0).await;
+
+        let has_replica = |node: &NodeId| cluster.log(*node).is_some_and(|log| log.partition(TOPIC, 0).is_ok());
+        let replicas = || Vec::from_iter((1..=nodes + newcomers).filter(has_replica));
+        wait_until(&sim, "all replicas run", || replicas().len() == topic.partitions[0].len()).await;
+        for node in replicas() {
+            assert_eq!(read_at(&cluster, 0, node, Consistency::Linearizable).await, ["before"], "node {node}");
+        }
+    });
+}
+
+#[test]
+fn two_lost_nodes_are_removed_in_turn() {
+    let five_replicas = || NewTopic { replication: Some(5), ..NewTopic::new(TOPIC, 3) };
+    remove_two_lost_nodes(5, five_replicas(), [4, 5], 2);
+    remove_two_lost_nodes(5, five_replicas(), [2, 1], 2);
+    remove_two_lost_nodes(7, five_replicas(), [1, 7], 0);
+}
+
+/// Of six nodes, the last one has no vote in the cluster map. It is the only possible successor of a voter.
+#[test]
+fn lost_voter_is_removed_while_its_successor_is_lost() {
+    for lost in [[1, 6], [6, 1]] {
+        remove_two_lost_nodes(6, NewTopic { replication: Some(3), ..NewTopic::new(TOPIC, 1) }, lost, 0);
+    }
+}
+
 /// Two of three machines lose their disks, and come back under their old ids or as new nodes. Only the third one still
 /// has the records.
 #[test]

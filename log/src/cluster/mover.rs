@@ -11,6 +11,7 @@ use crate::{
     error::LogError,
     id::{NodeId, Offset, PartitionId},
     partition::Partition,
+    peer::MemberList as _,
     vitals::GroupMembership,
     wal::Space,
     world::{self, Instant},
@@ -220,7 +221,7 @@ impl Mover {
         let mut present = host.vitals.replicas(|node| answering.contains(&node));
         present.retain(|other| other.condition.space != Space::Full);
         let is_absent = |node: &NodeId| *node != host.node && present.iter().all(|other| other.node != *node);
-        for node in members.active().into_iter().filter(is_absent) {
+        for node in members.ids().into_iter().filter(is_absent) {
             since.insert(node, before.get(&node).copied().unwrap_or_else(Instant::now));
         }
 

@@ -40,14 +40,39 @@ pub(crate) fn check_removal(
     if others.is_empty() {
         return Err(LogError::Invalid(format!("node {node} cannot be removed: it is the last one. {START_ANOTHER}")));
     }
-    if let Some(other) = others.iter().find(|other| unreachable.contains(other)) {
+
+    // The cluster needs its running nodes while one is down. It does not need a second one that is down.
+    if unreachable.contains(&node) {
+        check_majorities(map, unreachable, node)?;
+    } else if let Some(other) = others.iter().find(|other| unreachable.contains(other)) {
         return Err(LogError::Invalid(format!(
-            "node {other} does not answer. Start it, or replace it, before you remove another one"
+            "node {other} does not answer. Start, replace or remove it before you remove a running node"
         )));
     }
 
     check_topics(map, &others, node)?;
     Ok(partitions)
+}
+
+/// Checks that no partition lacks a majority because both `node` and another member are down. Its replicas could not move, and the
+/// other member may return with records that a force would lose.
+fn check_majorities(map: &Map, unreachable: &[NodeId], node: NodeId) -> Result<(), LogError> {
+    let is_missed =
+        |other: &&NodeId| **other != node && unreachable.contains(other) && !map.departing.contains_key(other);
+    for (id, topic, plan) in map.partitions().filter(|(.., plan)| plan.hosts.contains(&node)) {
+        let running = plan.replicas.iter().filter(|replica| !unreachable.contains(replica)).count();
+        if 2 * running <= plan.replicas.len()
+            && let Some(other) = plan.hosts.iter().find(is_missed)
+        {
+            return Err(LogError::Invalid(format!(
+                "node {node} cannot be removed: {topic}/{} has no majority without it and node {other}, which does not answer \
+                 either. Start one of them. If both are lost for good, delete the topic, or restore a new cluster from the \
+                 other nodes: `corduroy restore --folder`",
+                id.partition()
+            )));
+        }
+    }
+    Ok(())
 }
 
 const START_ANOTHER: &str = "Start another one first (`corduroy node --join ...`)";
@@ -261,8 +286,14 @@ mod tests {
         };
         assert_eq!(check(&full, &all, &[], 7), "there is no node 7");
         assert_eq!(
+            check(&full, &all, &[1], 2),
+            "node 1 does not answer. Start, replace or remove it before you remove a running node"
+        );
+        assert_eq!(
             check(&full, &all, &[1, 2], 2),
-            "node 1 does not answer. Start it, or replace it, before you remove another one"
+            "node 2 cannot be removed: order/0 has no majority without it and node 1, which does not answer either. Start \
+             one of them. If both are lost for good, delete the topic, or restore a new cluster from the other nodes: \
+             `corduroy restore --folder`"
         );
         assert_eq!(
             check(&full, &all, &[], 4),
@@ -318,6 +349,7 @@ mod tests {
         let all = [1, 2, 3, 4];
         assert_eq!(check_removal(&map, &all, &[], 2), Ok(2));
         assert_eq!(check_removal(&map, &all, &[2], 2), Ok(2), "the node itself may be dead");
+        assert_eq!(check_removal(&map, &all, &[2, 4], 2), Ok(2), "no partition is on both dead nodes");
         map.apply(map.next, Event::NodeLeaves(NodeLeaves { id: 2 }));
         assert_eq!(check_removal(&map, &all, &[1], 2), Ok(2), "it is leaving already");
         assert_eq!(check_keeping(&map, &all, 2), Ok(()));

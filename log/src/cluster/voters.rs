@@ -30,7 +30,7 @@ impl Risk {
         let services: Vec<_> = voters.iter().filter_map(|node| Some(&map.registration(*node)?.services)).collect();
         let equal_before = |at: usize| services[..at].iter().filter(|other| **other == services[at]).count();
         Risk {
-            down: voters.iter().filter(|node| absences.get(node).is_some_and(|time| *time >= DOWN_AFTER)).count(),
+            down: voters.iter().filter(|node| is_down(**node, absences)).count(),
             departing: voters.iter().filter(|node| map.departing.contains_key(node)).count(),
             zone_conflicts: map.zone_conflicts(voters),
             service_conflicts: (0..services.len()).map(equal_before).sum(),
@@ -38,10 +38,17 @@ impl Risk {
     }
 }
 
+fn is_down(node: NodeId, absences: &Absences) -> bool {
+    absences.get(&node).is_some_and(|time| *time >= DOWN_AFTER)
+}
+
 /// The voters after the next change, or the `current` ones if none is needed. All lists are ascending.
 pub(super) fn next_voters(map: &Map, active: &[NodeId], current: &[NodeId], absences: &Absences) -> Vec<NodeId> {
     if active.len() <= MAX_VOTERS {
-        return active.to_vec();
+        // A voter that has to go waits until its successor can vote. If both are down, it would wait for ever, and protect nothing.
+        let drops_dead_voter = current.iter().any(|node| !active.contains(node) && is_down(*node, absences));
+        let is_skipped = |node: &NodeId| drops_dead_voter && !current.contains(node) && is_down(*node, absences);
+        return active.iter().copied().filter(|node| !is_skipped(node)).collect();
     }
 
     let kept: Vec<NodeId> = current.iter().copied().filter(|node| active.contains(node)).collect();
@@ -96,5 +103,16 @@ mod tests {
                 "{zones} {services} {absent:?}"
             );
         }
+    }
+
+    #[test]
+    fn only_a_dead_voter_leaves_before_its_dead_successor_votes() {
+        let voters = |absent: &[NodeId]| {
+            let absences = absent.iter().map(|node| (*node, DOWN_AFTER)).collect();
+            next_voters(&Map::default(), &[1, 2, 4], &[1, 2, 3], &absences)
+        };
+        assert_eq!(voters(&[3, 4]), [1, 2]);
+        assert_eq!(voters(&[3]), [1, 2, 4]);
+        assert_eq!(voters(&[4]), [1, 2, 4]);
     }
 }

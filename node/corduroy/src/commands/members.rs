@@ -54,7 +54,7 @@ enum Command {
         /// Id of the node.
         id: u64,
         /// The node is lost for good. Partitions that have no majority without it go on with the replica that is left, or begin again empty.
-        /// This can lose acknowledged records.
+        /// This can lose acknowledged records. Refused if such a partition also misses another node.
         #[arg(long)]
         force: bool,
         /// Do not ask before --force.

@@ -45,7 +45,7 @@ pub(super) async fn wait(admin: &Admin, id: u64, limit: Option<Duration>) -> Res
             Progress::Waiting(why) => {
                 if let Some(limit) = limit.filter(|limit| start.elapsed() >= *limit) {
                     return Err(Failure::refused(format!(
-                        "node {id} has not left within {}: {why}. The removal goes on, so do not stop the node yet",
+                        "node {id} has not left within {}: {why}. The removal goes on. If the node runs, do not stop it yet",
                         format_duration(limit)
                     )));
                 }
