@@ -65,8 +65,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "A node reaches no leader of a partition"
-          description: "The partition accepts no writes, unless its leader runs behind a broken link. `status` names the cause, and what helps."
+          summary: "A node reaches no leader of a partition, or no majority of its replicas"
+          description: "The partition accepts no writes, unless those nodes run behind a broken link. `status` names the cause, and what helps."
 
       - alert: CorduroyNoDiagnostics
         expr: max by (job) (corduroy_condition{condition="no-diagnostics"}) > 0

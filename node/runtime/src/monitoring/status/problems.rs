@@ -1,12 +1,15 @@
 //! Finds the conditions that make a cluster not healthy. Pure.
 use super::{ClusterReport, Condition, Finding, NodeState, StoppedService, health::counted, warnings::show_size};
 use corduroy_client::{NodeView, PartitionView, ServiceView};
+use corduroy_log::CLUSTER_TOPIC;
 use std::collections::BTreeMap;
 
 /// Failed readiness checks that are named for each node, at most.
 const MAX_CHECKS: usize = 3;
 /// Fewer free inodes count as none. A node that runs out of them frees a few, by deleting its reserve and unused files.
 const MIN_INODES: u64 = 16;
+
+const START_MAJORITY: &str = "start a majority of the replicas, which `corduroy status --all` lists";
 
 impl ClusterReport {
     /// All problems.
@@ -17,7 +20,9 @@ impl ClusterReport {
         found.extend(nodes.iter().filter_map(|node| self.report_if_full(node)));
         found.extend(nodes.iter().filter_map(report_failed_checks));
         let judged = self.cluster.partitions.iter().filter(|partition| !self.may_have_unchecked_leader(partition));
-        found.extend(judged.filter_map(report_if_leaderless));
+        found.extend(
+            judged.filter_map(|view| report_if_leaderless(view).or_else(|| self.report_if_without_majority(view))),
+        );
         found.extend(report_shortages(&self.cluster.services));
 
         found.extend(self.diagnostics.stopped_services.iter().map(report_stopped_service));
@@ -39,10 +44,15 @@ impl ClusterReport {
         unchecked.any(|node| replicas.is_empty() || replicas.contains(&node.id))
     }
 
-    /// A lost majority causes most other problems. A node to which another one is connected may still vote.
+    /// Whether a node certainly does not vote. One to which another node is connected still may.
+    fn is_lost(&self, node: u64) -> bool {
+        !self.runs(node) && self.witness_of(node).is_none()
+    }
+
+    /// A lost majority causes most other problems.
     fn report_if_majority_is_lost(&self) -> Option<Finding> {
         let voters = Vec::from_iter(self.cluster.nodes.iter().filter(|node| node.is_voter));
-        let lost = voters.iter().filter(|node| !self.runs(node.id) && self.witness_of(node.id).is_none()).count();
+        let lost = voters.iter().filter(|node| self.is_lost(node.id)).count();
         if lost == 0 || 2 * lost < voters.len() {
             return None;
         }
@@ -51,6 +61,20 @@ impl ClusterReport {
         let advice = "partitions without a majority accept no writes. Start or reconnect those nodes first: most other problems \
                       follow from this one. If they are lost for good, see \"If a majority is lost\" in docs/operate/operations.md";
         Some(Finding::new(Condition::NodeDown, text, advice))
+    }
+
+    /// A leader stays in its role when it loses its majority, but commits nothing.
+    fn report_if_without_majority(&self, view: &PartitionView) -> Option<Finding> {
+        let PartitionView { topic, partition, replicas, .. } = view;
+        let lost = replicas.iter().filter(|node| self.is_lost(**node)).count();
+        // The cluster map also has replicas without a vote, and a finding of its own.
+        if topic == CLUSTER_TOPIC || lost == 0 || 2 * lost < replicas.len() {
+            return None;
+        }
+
+        let text =
+            format!("{topic}/{partition} has no majority: no answer from {lost} of its {} replicas", replicas.len());
+        Some(Finding::new(Condition::NoLeader, text, START_MAJORITY))
     }
 
     fn report_if_down(&self, node: &NodeView) -> Option<Finding> {
@@ -142,10 +166,7 @@ fn report_if_leaderless(view: &PartitionView) -> Option<Finding> {
             format!("{topic}/{partition} has no leader that answers: a replica follows node {node}"),
             "that node is down, or out of reach from here",
         ),
-        (None, None) => (
-            format!("{topic}/{partition} has no leader"),
-            "start a majority of the replicas, which `corduroy status --all` lists",
-        ),
+        (None, None) => (format!("{topic}/{partition} has no leader"), START_MAJORITY),
     };
     Some(Finding::new(Condition::NoLeader, text, advice))
 }

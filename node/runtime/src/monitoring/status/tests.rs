@@ -512,6 +512,19 @@ fn leader_that_is_out_of_reach_is_named() {
 }
 
 #[test]
+fn leader_without_a_majority_is_reported() {
+    let mut reports = Reports::healthy();
+    reports.0.statuses.remove(1);
+    reports.0.diagnostics.remove(1);
+    assert!(!reports.text().contains("has no majority"), "node 2 is still connected");
+
+    let reports = reports.edit(|seen| seen.state.iter_mut().for_each(|state| state.disconnected = vec![2]));
+    let text = reports.text();
+    assert!(text.contains("- notes/0 has no majority: no answer from 1 of its 2 replicas\n"), "{text}");
+    assert!(conditions(&reports.of_first_node()).contains(&Condition::NoLeader));
+}
+
+#[test]
 fn running_nodes_without_any_route_have_a_broken_link() {
     let mut reports = Reports::healthy();
     reports.0.diagnostics[0].state = Some(v1::NodeState { uptime: HOUR, disconnected: vec![3], ..Default::default() });
