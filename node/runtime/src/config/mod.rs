@@ -34,12 +34,15 @@ use corduroy_tls::{ClusterKey, OwnCertificate};
 use ipnet::IpNet;
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
-pub(crate) use self::validate::{reachable_address, split_address};
 pub use self::{
     backup::{BackupConfig, is_bucket},
     flags::{Flags, InvalidNodeEntry, NodeEntry},
     load::{ConfigSources, LoadedConfig, Origin, Setting, keys, reference},
     reader::SettingsReader,
+};
+pub(crate) use self::{
+    secrets::hide_in_urls,
+    validate::{reachable_address, split_address},
 };
 
 /// Default port for HTTP. On a machine with several nodes, node `i` uses this plus `i`, as with the other ports.

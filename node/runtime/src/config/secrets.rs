@@ -5,7 +5,7 @@ use corduroy_tls::{KeyError, check_private};
 use std::{fs, path::Path};
 
 /// Hides the user, the password and the query of each URL in a text. The URLs may be invalid, so they are not parsed.
-pub(super) fn hide_in_urls(text: &str) -> String {
+pub(crate) fn hide_in_urls(text: &str) -> String {
     let mut parts = text.split("://");
     let mut before = parts.next().unwrap_or_default();
 

@@ -1,5 +1,5 @@
 //! Starts the continuous backup of a node.
-use crate::config::{BackupConfig, ConfigError, NodeConfig, is_bucket};
+use crate::config::{BackupConfig, ConfigError, NodeConfig, hide_in_urls, is_bucket};
 use corduroy_log::{
     Log,
     backup::{ContinuousBackup, DirectoryStore, Location, Repository, Store},
@@ -18,7 +18,8 @@ pub(super) type OpenBucket = fn(&str) -> Result<Arc<dyn Store>, String>;
 /// Checks the setting `backup.to`, and opens its bucket. A store that is down does not keep a node from starting.
 pub(super) fn prepare(config: &mut NodeConfig, open: Option<OpenBucket>) -> Result<(), ConfigError> {
     let Some(BackupConfig { to, bucket: bucket @ None, .. }) = &mut config.backup else { return Ok(()) };
-    let refuse = |why: String| ConfigError::Backup(format!("backup.to = {to:?}: {why}"));
+    let shown = hide_in_urls(&format!("{to:?}"));
+    let refuse = |why: String| ConfigError::Backup(format!("backup.to = {shown}: {}", hide_in_urls(&why)));
 
     if is_bucket(to) {
         let open = open.ok_or_else(|| refuse("this program cannot use buckets: name a directory".into()))?;

@@ -259,6 +259,22 @@ async fn addresses() {
     running.stop().await;
 }
 
+#[test]
+fn refusal_of_a_bucket_hides_the_secrets_of_its_url() {
+    let settings = Settings::new();
+    let key_file = settings.path("backup.key");
+    BackupKey::generate().save(&key_file, false).expect("a temporary file");
+    let settings = settings.with("backup.to", "s3://ada:hunter@b/p?key=hunter").with("backup.key", text(&key_file));
+    let mut config = settings.load();
+
+    let refuse: backup::OpenBucket = |url| Err(format!("invalid {url:?}"));
+    for open in [None, Some(refuse)] {
+        let refusal = backup::prepare(&mut config, open).expect_err("it is no bucket").to_string();
+        assert!(refusal.starts_with(r#"backup.to = "s3://(secret)@b/p?(secret)": "#), "{refusal}");
+        assert!(!refusal.contains("hunter"), "{refusal}");
+    }
+}
+
 async fn continuous_backup() {
     let settings = Settings::new();
     let [dir, key_file] = ["backup", "backup.key"].map(|name| settings.path(name));
