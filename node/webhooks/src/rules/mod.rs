@@ -161,6 +161,7 @@ impl Service for Webhook {
             Some(Command::Change(change)) => subscription::change(head, input.key, change, cx)?,
             Some(Command::Delete(_)) => subscription::delete(head, input.key, cx)?,
             Some(Command::Test(_)) => subscription::test(head, input.key, cx)?,
+            Some(Command::Wake(wake)) => subscription::wake(head, input.key, &wake.from, cx),
             Some(Command::Report(report)) => retry::report(head, input.key, report, cx).inspect_err(|_| cx.ignore())?,
             Some(Command::Tried(tried)) => {
                 retry::tried(head, input.key, tried, &self.retry, cx).inspect_err(|_| cx.ignore())?

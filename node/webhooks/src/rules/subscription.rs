@@ -10,8 +10,9 @@ use std::time::Duration;
 /// Maximum number of subscriptions. One node sends for all of them.
 pub const MAX_SUBSCRIPTIONS: usize = 100;
 
-/// Maximum number of groups that one event deletes. Their names have at most 350 KB, and an event can have 1 MiB.
-const MAX_DELETED_GROUPS: usize = 1000;
+/// Maximum number of groups that one decision wakes or deletes. It writes the name of each up to three times. A name has at most
+/// 350 bytes, and a decision 1 MiB by default.
+const GROUPS_PER_DECISION: usize = 250;
 
 pub(crate) fn create(
     head: &Head<'_, Webhook>,
@@ -66,15 +67,26 @@ pub(crate) fn change(
 
     // A client that resumes a subscription expects the receiver to work again, so all retries are due now.
     if change.status == Some(Status::Active.into()) {
-        for Row { key: group, state } in head.scan(&group_prefix(key)) {
-            if let Some(State::Group(pb::Group { waits: true, .. })) = state.state {
-                cx.timer_for(&group, RETRY_TIMER).cancel();
-                change_group(head, &group, Event::CallDue(pb::CallDue {}), cx);
-            }
-        }
+        wake(head, key, "", cx);
     }
     reply(key, cx);
     Ok(())
+}
+
+/// Makes the waiting groups of a subscription due, from the group `from` on. If there are too many, a timer continues with the rest.
+/// It does not begin again at the first one, whose call may have failed once more by then.
+pub(crate) fn wake(head: &Head<'_, Webhook>, id: &str, from: &str, cx: &mut Decide<'_, Webhook>) {
+    let prefix = group_prefix(id);
+    let waits = |row: &Row<pb::State>| matches!(row.state.state, Some(State::Group(pb::Group { waits: true, .. })));
+    let mut waiting = head.scan(&prefix).skip_while(|row| row.key.as_str() < from).filter(waits);
+
+    for Row { key: group, .. } in waiting.by_ref().take(GROUPS_PER_DECISION) {
+        cx.timer_for(&group, RETRY_TIMER).cancel();
+        change_group(head, &group, Event::CallDue(pb::CallDue {}), cx);
+    }
+    if let Some(Row { key: from, .. }) = waiting.next() {
+        cx.timer("wake").after(Duration::ZERO, pb::Command { command: Some(Command::Wake(pb::Wake { from })) });
+    }
 }
 
 /// Deletes a subscription and its pending calls. Its dead letters stay, but can only be discarded.
@@ -89,11 +101,11 @@ pub(crate) fn delete(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, We
     }
 
     let mut groups = Vec::new();
-    for Row { key: group, .. } in head.scan(&prefix).take(MAX_DELETED_GROUPS) {
+    for Row { key: group, .. } in head.scan(&prefix).take(GROUPS_PER_DECISION) {
         cx.timer_for(&group, RETRY_TIMER).cancel();
         groups.push(group);
     }
-    if groups.len() == MAX_DELETED_GROUPS {
+    if groups.len() == GROUPS_PER_DECISION {
         cx.timer_for(&prefix, "delete")
             .after(Duration::ZERO, pb::Command { command: Some(Command::Delete(pb::Delete {})) });
     }

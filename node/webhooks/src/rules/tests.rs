@@ -270,6 +270,26 @@ fn subscription_with_many_pending_calls_is_deleted_in_steps() {
 }
 
 #[test]
+fn subscription_with_many_pending_calls_is_resumed_in_steps() {
+    const CALLS: u64 = 2_000;
+    let mut rules = subscribed(true);
+    let longest = "k".repeat(MAX_KEY - 4);
+    let name = |offset| group_of_key(&call(offset), &format!("{longest}{offset:04}"));
+    for offset in 0..CALLS {
+        first(&mut rules, offset, &name(offset), Outcome::Gone);
+    }
+
+    let active = pb::Change { status: Some(Status::Active.into()), ..pb::Change::default() };
+    let mut thens = vec![send(&mut rules, Command::Change(active))];
+    call_next(&mut rules, &name(0), Outcome::Failed);
+    thens.extend(rules.wait(Duration::ZERO));
+
+    let calls: Vec<usize> = thens.iter().map(|then| then.effects::<MakeCall>().len()).collect();
+    assert_eq!(calls.iter().sum::<usize>() as u64, CALLS, "each call is made once, also the one that failed again");
+    assert!(calls.iter().all(|calls| 3 * calls * longest.len() < 1 << 19), "{calls:?}");
+}
+
+#[test]
 fn pending_calls_cannot_be_deleted_without_their_subscription() {
     let mut rules = subscribed(false);
     first(&mut rules, 0, "order-0-0", Outcome::Failed);
