@@ -3,9 +3,7 @@ use crate::{
     Command, Runs, Workflow,
     run::{Outcome, Run, StepId},
 };
-use corduroy::{
-    App, Builder, Contract, Effect, EffectError, EffectResult, Job, Payload, Refusal, Storable, service::Consistency,
-};
+use corduroy::{App, Builder, Contract, Effect, EffectError, EffectResult, Job, Payload, Refusal, Storable};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::time::Duration;
 
@@ -88,8 +86,7 @@ where
     F: Future<Output = Result<E::Output, EffectError>>,
 {
     let id = job.data.id;
-    // This node has applied the decision that has asked for the effect.
-    let run = job.services().get::<Runs<E::Workflow>>(&job.key, Consistency::Stale).await?.value;
+    let run = job.services().get::<Runs<E::Workflow>>(&job.key, job.consistency).await?.value;
     if !run.is_some_and(|run| run.is_pending(id)) {
         return Ok(Command::StepEnded { id, outcome: Outcome::Abandoned });
     }

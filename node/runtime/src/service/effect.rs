@@ -1,7 +1,7 @@
 //! *Effects*, the calls to the outside that a service asks for: their types, their retry rules, and the functions that carry them out.
 //!
 //! The log stores a pending effect as a timer that is due at its next attempt. `engine/leader/effects.rs` runs the attempts.
-use super::{CodecError, Contract, Refusal, Storable, Timestamp};
+use super::{CodecError, Consistency, Contract, Refusal, Storable, Timestamp};
 use crate::telemetry::trace::TraceContext;
 use bytes::Bytes;
 use corduroy_proto::runtime as pb;
@@ -72,6 +72,9 @@ pub struct Job<E> {
     pub time: Timestamp,
     /// The W3C trace context of this attempt, if the effect belongs to a trace. Send it as the header `traceparent`.
     pub traceparent: Option<String>,
+    /// Read the aggregates of the effect's own partition with this, to see the decision that has asked for the effect.
+    /// [`Consistency::Stale`] is not enough: while the partition moves, another replica may answer.
+    pub consistency: Consistency,
     /// The `Services` of the node. The type is erased, because this module must not depend on `engine`.
     pub(crate) node: Arc<dyn Any + Send + Sync>,
 }
@@ -79,14 +82,13 @@ pub struct Job<E> {
 impl<E> Job<E> {
     /// The same attempt with other data, for a function that wraps another one.
     pub fn map<T>(self, convert: impl FnOnce(E) -> T) -> Job<T> {
-        let Job { data, key, idempotency_key, attempt, time, traceparent, node } = self;
-        Job { data: convert(data), key, idempotency_key, attempt, time, traceparent, node }
+        let Job { data, key, idempotency_key, attempt, time, traceparent, consistency, node } = self;
+        Job { data: convert(data), key, idempotency_key, attempt, time, traceparent, consistency, node }
     }
 }
 
 impl<E: Effect> Job<E> {
-    /// The attempt that a timer stands for.
-    fn of_timer(timer: &pb::Timer, node: Arc<dyn Any + Send + Sync>) -> Result<Self, EffectError> {
+    fn of_attempt(Attempt { timer, applied, node }: Attempt) -> Result<Self, EffectError> {
         let data = E::from_stored(&timer.command).map_err(|why| format!("cannot decode it: {why}"))?;
         let id = timer.effect.as_ref().and_then(|effect| effect.idempotency_key.first_chunk().copied());
 
@@ -97,6 +99,7 @@ impl<E: Effect> Job<E> {
             attempt: timer.tries + 1,
             time: Timestamp(timer.due),
             traceparent: TraceContext::current().map(|context| context.to_string()),
+            consistency: Consistency::Session(applied),
             node,
         })
     }
@@ -174,9 +177,18 @@ const NO_FUNCTION: &str = "it has no function: add one with `App::effect`";
 /// The pause between attempts doubles up to this.
 const MAX_BACKOFF: Duration = Duration::from_hours(1);
 
-/// Makes the attempt that a timer stands for, with [`Job::node`], and returns the encoded command.
-type Call =
-    dyn Fn(Arc<pb::Timer>, Arc<dyn Any + Send + Sync>) -> BoxFuture<'static, Result<Bytes, EffectError>> + Send + Sync;
+/// An attempt of an effect of any type.
+#[derive(Clone)]
+pub(crate) struct Attempt {
+    pub(crate) timer: Arc<pb::Timer>,
+    /// The offset of the next event in a state that has the timer.
+    pub(crate) applied: u64,
+    /// See [`Job::node`].
+    pub(crate) node: Arc<dyn Any + Send + Sync>,
+}
+
+/// Makes an attempt, and returns the encoded command.
+type Call = dyn Fn(Attempt) -> BoxFuture<'static, Result<Bytes, EffectError>> + Send + Sync;
 
 /// The function of an effect of any type, with the constants of that type.
 #[derive(Clone)]
@@ -210,10 +222,10 @@ impl EffectFunction {
     {
         const { assert!(E::ATTEMPTS > 0 && E::CONCURRENCY > 0, "ATTEMPTS and CONCURRENCY must be at least 1") };
 
-        let call: Arc<Call> = Arc::new(move |timer, node| {
+        let call: Arc<Call> = Arc::new(move |attempt| {
             let function = function.clone();
             Box::pin(async move {
-                let job = Job::<E>::of_timer(&timer, node)?;
+                let job = Job::<E>::of_attempt(attempt)?;
                 function(job).await?.to_stored_checked().map(Bytes::from).map_err(EffectError::permanent)
             })
         });
@@ -233,7 +245,7 @@ impl EffectFunction {
     /// For an effect that this build has no function for. It is retried, because the next leader may have one.
     pub(crate) fn missing() -> Self {
         EffectFunction {
-            call: Arc::new(|_, _| Box::pin(async { Err(NO_FUNCTION.into()) })),
+            call: Arc::new(|_| Box::pin(async { Err(NO_FUNCTION.into()) })),
             timeout: Duration::from_secs(1),
             attempts: 12,
             concurrency: 16,

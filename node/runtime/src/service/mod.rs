@@ -72,7 +72,7 @@ pub use self::{
 pub(crate) use self::{
     decide::{Fault, Outcome, Reply},
     decision::{Decision, DecisionContext, call_decide},
-    effect::{AttemptResult, EffectFunction, EffectFunctions, hash_parts, with_causes},
+    effect::{Attempt, AttemptResult, EffectFunction, EffectFunctions, hash_parts, with_causes},
     erased::{AnyService, EncodedInput, ServiceInfo, erase},
     index::key_of_entry,
     message::{Message, sender_at},

@@ -4,7 +4,8 @@
 use super::{
     Transport, WebhookRequest, WebhookResponse,
     event_reader::{self, EventReader},
-    message, state,
+    message,
+    state::StateReader,
 };
 use crate::{
     BodyFormat,
@@ -72,9 +73,8 @@ impl Functions {
 
     /// Waits until there is something to report for a subscription, or until it is deleted.
     pub(crate) async fn read(&self, job: Job<ReadEvents>) -> EffectResult<ReadEvents> {
-        let services = job.services();
         loop {
-            match self.next_report(services, &job.key).await {
+            match self.next_report(StateReader::of(&job), &job.key).await {
                 Ok(report) => return Ok(pb::Command { command: Some(Command::Report(report)) }),
                 // Retry here at a fixed interval, without backoff: a deleted topic must not delay the other topics of the subscription.
                 Err(error) => {
@@ -85,11 +85,12 @@ impl Functions {
         }
     }
 
-    async fn next_report(&self, services: &Services, id: &str) -> Result<Report, LogError> {
+    async fn next_report(&self, state: StateReader<'_>, id: &str) -> Result<Report, LogError> {
+        let services = state.services;
         let log = services.log()?;
         let began = Instant::now();
         let mut kept = lock(&self.readers).remove(id);
-        while let Some(subscription) = state::subscription(services, id).await? {
+        while let Some(subscription) = state.subscription(id).await? {
             let reader = kept.take().filter(|reader| reader.continues(&subscription.cursors));
             let reader = kept.insert(reader.unwrap_or_else(|| EventReader::new(log, &subscription.cursors)));
 
@@ -108,13 +109,13 @@ impl Functions {
             }
 
             let room = match subscription.status() {
-                Status::Active => MAX_PENDING.saturating_sub(state::pending_calls(services, id).await?.len()),
+                Status::Active => MAX_PENDING.saturating_sub(state.pending_calls(id).await?.len()),
                 Status::Paused => 0,
             };
             let groups = self.new_calls(services, &subscription, reader, room.min(MAX_NEW_CALLS)).await?;
 
             // The subscription may have been paused during the wait. Then its events stay in their topics.
-            if state::subscription(services, id).await?.is_none_or(|now| now.status() == Status::Paused) {
+            if state.subscription(id).await?.is_none_or(|now| now.status() == Status::Paused) {
                 kept = None;
                 lock(&self.bodies).retain(|(subscription, _), _| subscription != id);
                 continue;
@@ -193,9 +194,9 @@ impl Functions {
     /// Makes the first call of a group, with the current settings of its subscription.
     pub(crate) async fn call(&self, job: Job<MakeCall>) -> EffectResult<MakeCall> {
         let services = job.services();
-        let subscription =
-            state::subscription(services, &job.key).await?.filter(|found| found.status() == Status::Active);
-        let group = state::group(services, &job.data.group).await?;
+        let state = StateReader::of(&job);
+        let subscription = state.subscription(&job.key).await?.filter(|found| found.status() == Status::Active);
+        let group = state.group(&job.data.group).await?;
         let call = group.calls.first().cloned();
 
         let is_expired = |max_age: u64, call: &Call| {

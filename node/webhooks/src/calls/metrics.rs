@@ -1,12 +1,12 @@
 //! Metrics of webhooks: results and durations of calls, and the backlog of each subscription.
-use super::{WebhookResponse, state};
+use super::{WebhookResponse, state::StateReader};
 use crate::{
     metrics::{self as catalog, CALL_SECONDS, CALLS, WAITING_CALLS},
     proto::{Call, Cursor, Outcome, Status, Subscription},
     rules::Webhook,
 };
 use corduroy_log::{
-    LogError,
+    Consistency, LogError,
     telemetry::{Metric, Recorder},
 };
 use corduroy_runtime::{ConsumerOffset, ConsumerPause, Gauge, calls::Services, service::Contract as _};
@@ -103,8 +103,9 @@ struct Backlog {
 async fn backlogs(services: &Services) -> Result<Vec<Backlog>, LogError> {
     let mut backlogs = Vec::new();
     if services.log()?.partition(Webhook::NAME, 0)?.leader_term().is_some() {
-        for subscription in state::subscriptions(services).await?.value {
-            let groups = state::groups(services, &subscription.id).await?;
+        let state = StateReader { services, consistency: Consistency::Stale };
+        for subscription in state.subscriptions().await? {
+            let groups = state.groups(&subscription.id).await?;
             let failure = groups.iter().find(|group| group.failed > 0).map(|group| group.result.clone());
             let calls = groups.into_iter().flat_map(|group| group.calls).collect();
             backlogs.push(Backlog { subscription, calls, failure });

@@ -5,13 +5,14 @@ use crate::{
     rules::{Webhook, group_of_key, id_of},
 };
 use corduroy_log::{
-    NewRecord, NewTopic,
+    NewRecord, NewTopic, NodeId, Role,
     backup::RestoreSource,
-    testing::{Sim as World, SimCluster, rounds},
+    testing::{RaftHooks, Sim as World, SimCluster, rounds},
     world::Tasks,
 };
 use corduroy_runtime::{
     calls::CommandError,
+    service::Contract as _,
     testing::{ServiceSim, SimServices},
 };
 use openraft_rt::AsyncRuntime;
@@ -460,4 +461,85 @@ fn call_for_an_event_lost_in_a_restore_delays_no_new_event() {
             assert_eq!(Vec::from_iter(new.aggregates::<Webhook>(9).await.into_keys()), [ID], "no call is pending");
         });
     }
+}
+
+/// Such a leader does not read its own replica. It asks one of the others, which may lag.
+#[test]
+fn events_are_delivered_by_a_leader_that_the_map_does_not_list_yet() {
+    for lagging in 0..2 {
+        ServiceSim::seed(1).run(async |sim| {
+            let receiver = Receiver::new(sim, true);
+            let transport = receiver.transport();
+            let services =
+                move |node| crate::testing::call_webhooks(node, transport.clone()).service(Webhook::new(RETRY.into()));
+            let cluster = sim.cluster(5, services).await;
+            let logs = cluster.logs();
+            let topic = logs
+                .create_topic(NewTopic { replication: Some(1), ..NewTopic::new(TOPIC, 5) })
+                .await
+                .expect("a new topic");
+            let cursors = (0..5).map(|partition| Cursor { topic: TOPIC.into(), partition, ..Cursor::default() });
+            let wanted = pb::Subscription { cursors: cursors.collect(), ..wanted(&[TOPIC]) };
+            command(&cluster, Command::Create(wanted)).await.expect("created");
+
+            // The map loses its majority before it lists the new voter.
+            let (added, listed) = add_voter(sim, logs).await;
+            let others = logs.nodes().into_iter().filter(|node| *node != added && *node != listed[1 - lagging]);
+            others.for_each(|node| sim.world().hold_entries(node));
+            transfer_leadership(sim, logs, added).await;
+
+            let partition = topic.partitions.iter().position(|replicas| *replicas == [added]).expect("one on each");
+            for _ in 0..3 {
+                logs.append(TOPIC, partition as u32, vec![NewRecord::new("1")]).await.expect("its node works");
+                sim.sleep(SECOND / 10).await;
+            }
+            assert_eq!(listed_replicas(logs, added), listed, "the move has ended too early");
+
+            sim.world().heal_all();
+            sim.sleep(60 * SECOND).await;
+            let called: BTreeSet<String> = receiver.calls().into_iter().map(|(id, _)| id).collect();
+            assert_eq!(called.len(), 3, "only {called:?} were delivered");
+        });
+    }
+}
+
+/// The replicas of the webhook service, according to the cluster map of a node.
+fn listed_replicas(logs: &SimCluster, node: NodeId) -> Vec<NodeId> {
+    logs.log(node).expect("the node runs").leadership(Webhook::NAME, 0).expect("the topic exists").replicas
+}
+
+/// Gives the webhook service two replicas, and then a third one. Returns it as soon as it votes, and the other two.
+async fn add_voter(sim: &ServiceSim, logs: &SimCluster) -> (NodeId, Vec<NodeId>) {
+    let replicate = async |replication| {
+        let set = logs.on(1, async move |log| log.set_replication(Webhook::NAME, replication).await);
+        set.await.expect("the node runs").expect("there are enough nodes");
+    };
+    replicate(2).await;
+    sim.sleep(10 * SECOND).await;
+    let listed = listed_replicas(logs, 1);
+
+    replicate(3).await;
+    let votes = |node: &NodeId| {
+        let partition = logs.log(*node).and_then(|log| log.partition(Webhook::NAME, 0).ok());
+        partition.is_some_and(|partition| partition.info().role == Role::Follower)
+    };
+    loop {
+        sim.sleep(SECOND / 1000).await;
+        if let Some(added) = logs.nodes().into_iter().filter(|node| !listed.contains(node)).find(votes) {
+            // A move takes a step every 50 ms. The next one ends the joint consensus, and the one after it tells the map.
+            sim.sleep(Duration::from_millis(60)).await;
+            return (added, listed);
+        }
+    }
+}
+
+/// Makes a node the leader of the webhook service.
+async fn transfer_leadership(sim: &ServiceSim, logs: &SimCluster, to: NodeId) {
+    let leader = logs.await_leader(Webhook::NAME, 0).await;
+    let transfer = logs.on(leader, async move |log| {
+        RaftHooks(&log.partition(Webhook::NAME, 0).expect("it leads")).transfer_leadership(to).await;
+    });
+    transfer.await.expect("the node runs");
+    sim.sleep(SECOND / 10).await;
+    assert_eq!(logs.leader(Webhook::NAME, 0), Some(to));
 }

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     engine::replica::Replica,
     service::{
-        AttemptResult, EffectFunction,
+        Attempt, AttemptResult, EffectFunction,
         state::{EffectQueue, State},
     },
     telemetry::trace::{self, Traced},
@@ -86,20 +86,25 @@ impl Effects {
                     break;
                 }
 
-                let attempt = pb::Timer { due: now.0, ..(**timer).clone() };
-                self.spawn(service, queue.clone(), function.clone(), Arc::new(attempt));
+                let attempt = Attempt {
+                    timer: Arc::new(pb::Timer { due: now.0, ..(**timer).clone() }),
+                    applied: replica.with_state(State::end),
+                    node: self.context.node.clone(),
+                };
+                self.spawn(service, queue.clone(), function.clone(), attempt);
             }
         }
     }
 
     /// Runs an attempt in a task, which sends its result to the mailbox.
-    fn spawn(&mut self, service: &'static str, queue: EffectQueue, function: EffectFunction, timer: Arc<pb::Timer>) {
+    fn spawn(&mut self, service: &'static str, queue: EffectQueue, function: EffectFunction, attempt: Attempt) {
+        let timer = attempt.timer.clone();
         let (keep_running, cancelled) = oneshot::channel();
         let is_new = self.running.entry(queue.clone()).or_default().insert(timer.id, keep_running).is_none();
         assert!(is_new, "timer {} of the effect {} has a running attempt already", timer.id, queue.effect);
 
         let mailbox = self.mailbox.clone();
-        let call = AssertUnwindSafe((function.call)(timer.clone(), self.context.node.clone())).catch_unwind();
+        let call = AssertUnwindSafe((function.call)(attempt)).catch_unwind();
         drop(world::spawn(async move {
             let traced = Traced::input(format_args!("{service} effect {}", queue.effect), "client", &timer.trace);
             let call = trace::within(traced.as_ref(), call);

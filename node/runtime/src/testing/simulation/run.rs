@@ -86,7 +86,7 @@ fn simulated_node(
 ) -> Registry {
     let mut node = lock(history).program.add_to(node);
     for function in Arc::make_mut(&mut node.effects).values_mut() {
-        function.call = Arc::new(|_, _| Box::pin(async { panic!("replace its function with `Simulation::effect`") }));
+        function.call = Arc::new(|_| Box::pin(async { panic!("replace its function with `Simulation::effect`") }));
     }
 
     let real = node.effects.clone();
@@ -117,9 +117,10 @@ fn add_faults(
     may_give_up: bool,
 ) {
     let EffectFunction { call, timeout, attempts, .. } = function.clone();
-    function.call = Arc::new(move |timer, node| {
+    function.call = Arc::new(move |attempt| {
         let history = history.clone();
-        let call = AssertUnwindSafe(call(timer.clone(), node)).catch_unwind();
+        let timer = attempt.timer.clone();
+        let call = AssertUnwindSafe(call(attempt)).catch_unwind();
         Box::pin(async move {
             let may_fail = may_give_up || timer.tries + 1 < attempts;
             let fault =
