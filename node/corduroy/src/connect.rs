@@ -263,7 +263,8 @@ async fn wrong_port(addresses: &[String], needed: Protocol) -> Option<Failure> {
         ),
         (Protocol::Tls, _) => format!(
             "{address} is not encrypted: give --credentials none if that cluster has no security, or else a credentials \
-             file that has this address. A cluster key works only with encrypted ports"
+             file that has {}. A cluster key works only with encrypted ports",
+            addresses.join(" and ")
         ),
         (Protocol::Http, _) => format!("{address} is a gRPC port: give --http an HTTP address, such as 127.0.0.1:8001"),
         (Protocol::Grpc, _) => format!(
