@@ -42,6 +42,7 @@ pub use self::{
 };
 pub(crate) use self::{
     secrets::hide_in_urls,
+    units::Size,
     validate::{reachable_address, split_address},
 };
 

@@ -1,7 +1,7 @@
 //! The registry of a node's services. It checks their declarations, connects them to the log, creates their topics, and passes each
 //! incoming call to the `ServiceHost` that runs the service on this node.
 use crate::{
-    config::{ConfigError, NO_SERVICES, ServiceConfig},
+    config::{ConfigError, NO_SERVICES, ServiceConfig, Size},
     engine::{
         host::{Backlog, DeadLetters, ServiceHost, fit_for_peer, unavailable},
         leader::{
@@ -19,7 +19,9 @@ use crate::{
     },
     groups::{Groups, Mailbox},
     security::access::Pacer,
-    service::{AnyService, Decoder, Effect, EffectFunction, EffectFunctions, EffectResult, Job, Service, erase},
+    service::{
+        AnyService, Decoder, Effect, EffectFunction, EffectFunctions, EffectResult, Job, Service, decision_limit, erase,
+    },
 };
 use bytes::Bytes;
 use corduroy_log::{
@@ -239,6 +241,15 @@ impl Registry {
                     "service {name:?} has {partitions} partitions: expected 1 to {limit} (limits.partitions)"
                 ));
             }
+
+            let needed = host.service.info().min_decision_limit;
+            if is_enabled(&config.services, name) && decision_limit(&config.limits) < needed {
+                return refuse(format!(
+                    "service {name:?} needs limits.record of at least {}, and limits.batch of at least {}",
+                    Size(needed),
+                    Size(needed.saturating_mul(4))
+                ));
+            }
         }
 
         if let Some(name) = self.max_ages.keys().find(|name| self.listens(name).is_empty()) {
@@ -331,7 +342,8 @@ impl Registry {
     ///
     /// # Errors
     /// The configuration names a service that is not in this registry. Two services have the same name. A service has an
-    /// invalid name, source or number of partitions. [`Registry::max_age`] is set for a service that reads no events.
+    /// invalid name, source or number of partitions, or needs higher limits. [`Registry::max_age`] is set for a service that reads no
+    /// events.
     pub fn install(&self, config: &mut Config) -> Result<(), ConfigError> {
         self.check(config)?;
         if !config.on_halt.exits() {

@@ -178,7 +178,6 @@ const NO_FUNCTION: &str = "it has no function: add one with `App::effect`";
 const MAX_BACKOFF: Duration = Duration::from_hours(1);
 
 /// An attempt of an effect of any type.
-#[derive(Clone)]
 pub(crate) struct Attempt {
     pub(crate) timer: Arc<pb::Timer>,
     /// The offset of the next event in a state that has the timer.

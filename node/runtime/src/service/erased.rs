@@ -26,6 +26,8 @@ pub(crate) struct ServiceInfo {
     pub state_version: u32,
     pub event_format: u32,
     pub has_private_commands: bool,
+    pub is_cancellable: bool,
+    pub min_decision_limit: u64,
     /// The topics that it reads.
     pub topics: Vec<String>,
     /// Where it begins in each of them.
@@ -164,6 +166,8 @@ fn erase_with_senders<S: Service>(service: Arc<S>, senders: BTreeSet<&'static st
         state_version: S::STATE_VERSION,
         event_format: S::EVENT_FORMAT,
         has_private_commands: S::PRIVATE_COMMANDS,
+        is_cancellable: S::CANCELLABLE,
+        min_decision_limit: S::MIN_DECISION_LIMIT,
         topics: sources.topics(),
         starts: sources.starts(),
         peers: sources.services.clone(),

@@ -142,6 +142,10 @@ pub trait Service: Contract + Send + Sync + Sized {
     /// Whether an event or timer waits while there is a dead letter with its key. Commands of clients never wait. Set
     /// it to `false` if the order of inputs does not matter.
     const PARKS: bool = true;
+    /// Whether operators may cancel its timers and effects. Set it to `false` if the rules rely on each of them to end.
+    const CANCELLABLE: bool = true;
+    /// The lowest [`decision_limit`] with which the rules work, in bytes. A node with a lower one refuses to run the service.
+    const MIN_DECISION_LIMIT: u64 = 0;
     /// Set it if commands or replies have secrets, such as passwords, that events do not have. The log then stores only the name of a
     /// client's command, and `why` and `requests` show neither its input nor its reply. A dead letter still has the whole command.
     const PRIVATE_COMMANDS: bool = false;
@@ -320,7 +324,7 @@ pub enum Origin<'a> {
     Timer,
 }
 
-/// The partition that processes an input, and the sizes of the services in the cluster.
+/// The partition that processes an input, the sizes of the services in the cluster, and the limits of a decision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
     /// Number of this partition, from 0.
@@ -331,6 +335,14 @@ pub struct Place {
     pub peers: BTreeMap<String, u32>,
     /// The latest event format that all nodes of the service can read ([`Decide::use_format`]). `None`: that of this build.
     pub event_format: Option<u32>,
+    /// The [`decision_limit`] of the node that decides. `None`: there is no limit.
+    pub decision_limit: Option<u64>,
+}
+
+/// The bytes of events and timers that a decision may have, however they are divided: a quarter of `limits.batch`, or `limits.record`
+/// if that is less. The result of an effect may be as large.
+pub fn decision_limit(limits: &corduroy_log::Limits) -> u64 {
+    limits.record_bytes.min(limits.batch_bytes / 4)
 }
 
 impl Place {

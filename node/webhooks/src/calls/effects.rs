@@ -13,7 +13,7 @@ use crate::{
         self as pb, Attempt, Call, Cursor, GroupReport, Outcome, Range, Report, Status, Subscription, Tried,
         command::Command,
     },
-    rules::{MakeCall, ReadEvents, Webhook, group_of_key, id_of},
+    rules::{MakeCall, PARTITIONS_PER_GROUP, ReadEvents, Webhook, group_of_key, groups_per_decision, id_of},
 };
 use corduroy_log::{
     Log, LogError, PartitionId, Record, Timestamp,
@@ -21,7 +21,7 @@ use corduroy_log::{
 };
 use corduroy_runtime::{
     calls::Services,
-    service::{Contract as _, EffectResult, Job},
+    service::{Contract as _, EffectResult, Job, decision_limit},
     streams,
 };
 use futures::StreamExt as _;
@@ -31,12 +31,9 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of calls in a report.
-const MAX_NEW_CALLS: usize = 250;
 /// Maximum number of pending calls of a subscription. At this limit no new events are read; they stay in their topics.
 const MAX_PENDING: usize = 1000;
-/// If the subscription excludes all new records, progress is reported after this number of records, or after this time.
-const MAX_UNREPORTED: u64 = 1000;
+/// If the subscription excludes all new records, progress is reported when the report is full, or after this time.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a reader that waits looks at its subscription.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -60,6 +57,21 @@ pub(crate) struct Functions {
 struct Body {
     json: Vec<u8>,
     traceparent: Option<String>,
+}
+
+/// How much a report may have, so that its decision fits the limits of the node.
+#[derive(Clone, Copy)]
+struct Room {
+    calls: usize,
+    /// Each record may be of another partition, so this also limits the cursors.
+    records: usize,
+}
+
+impl Room {
+    fn of(log: &Log) -> Self {
+        let groups = groups_per_decision(Some(decision_limit(log.limits())));
+        Room { calls: groups, records: groups * PARTITIONS_PER_GROUP }
+    }
 }
 
 fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -88,6 +100,7 @@ impl Functions {
     async fn next_report(&self, state: StateReader<'_>, id: &str) -> Result<Report, LogError> {
         let services = state.services;
         let log = services.log()?;
+        let room = Room::of(log);
         let began = Instant::now();
         let mut kept = lock(&self.readers).remove(id);
         while let Some(subscription) = state.subscription(id).await? {
@@ -95,7 +108,8 @@ impl Functions {
             let reader = kept.insert(reader.unwrap_or_else(|| EventReader::new(log, &subscription.cursors)));
 
             // Check this after the reader has opened the topics. Otherwise it could read a recreated topic from a cursor of the old one.
-            let mut recreated = event_reader::recreated(log, &subscription.cursors);
+            // Cursors that do not fit come in the next report.
+            let mut recreated = Vec::from_iter(event_reader::recreated(log, &subscription.cursors).take(room.records));
             if recreated.is_empty() {
                 recreated = event_reader::restored(log, &subscription);
             }
@@ -103,16 +117,17 @@ impl Functions {
                 return Ok(Report { recreated, ..Report::default() });
             }
 
-            let added = event_reader::added(log, &subscription.cursors);
+            let added = Vec::from_iter(event_reader::added(log, &subscription.cursors).take(room.records));
             if !added.is_empty() {
                 return Ok(Report { added, ..Report::default() });
             }
 
-            let room = match subscription.status() {
+            let free = match subscription.status() {
                 Status::Active => MAX_PENDING.saturating_sub(state.pending_calls(id).await?.len()),
                 Status::Paused => 0,
             };
-            let groups = self.new_calls(services, &subscription, reader, room.min(MAX_NEW_CALLS)).await?;
+            let groups =
+                self.new_calls(services, &subscription, reader, Room { calls: room.calls.min(free), ..room }).await?;
 
             // The subscription may have been paused during the wait. Then its events stay in their topics.
             if state.subscription(id).await?.is_none_or(|now| now.status() == Status::Paused) {
@@ -121,7 +136,7 @@ impl Functions {
                 continue;
             }
 
-            let enough = if began.elapsed() < REPORT_INTERVAL { MAX_UNREPORTED } else { 1 };
+            let enough = if began.elapsed() < REPORT_INTERVAL { room.records as u64 } else { 1 };
             if !groups.is_empty() || reader.unreported() >= enough {
                 let at = log.env().clock.now().0;
                 let attempts =
@@ -134,15 +149,15 @@ impl Functions {
         Ok(Report::default())
     }
 
-    /// Waits up to `POLL_INTERVAL` for an event. Returns up to `room` calls for the events that are available then.
+    /// Waits up to `POLL_INTERVAL` for an event. Returns calls for the events that are available then, as far as there is `room`.
     async fn new_calls(
         &self,
         services: &Services,
         subscription: &Subscription,
         reader: &mut EventReader,
-        mut room: usize,
+        mut room: Room,
     ) -> Result<Vec<GroupReport>, LogError> {
-        if room == 0 {
+        if room.calls == 0 {
             world::sleep(POLL_INTERVAL).await;
             return Ok(Vec::new());
         }
@@ -160,9 +175,9 @@ impl Functions {
                     Some(same) => same.calls.push(call),
                     None => groups.push(GroupReport { group, calls: vec![call] }),
                 }
-                room -= 1;
+                room.calls -= 1;
             }
-            next = if room > 0 && reader.unreported() < MAX_UNREPORTED { reader.ready()? } else { None };
+            next = if room.calls > 0 && reader.unreported() < room.records as u64 { reader.ready()? } else { None };
         }
         Ok(groups)
     }

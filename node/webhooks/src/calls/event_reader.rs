@@ -22,22 +22,20 @@ pub(crate) fn successor(log: &Log, name: &str, old: u32) -> Option<Topic> {
 }
 
 /// New cursors, at offset 0, for the topics that were deleted and created again.
-pub(crate) fn recreated(log: &Log, cursors: &[Cursor]) -> Vec<Cursor> {
+pub(crate) fn recreated(log: &Log, cursors: &[Cursor]) -> impl Iterator<Item = Cursor> {
     let first = cursors.iter().filter(|cursor| cursor.partition == 0);
     let topics = first.filter_map(|cursor| successor(log, &cursor.topic, cursor.topic_id));
-    topics.flat_map(first_cursors).collect()
+    topics.flat_map(first_cursors)
 }
 
 /// Cursors at offset 0 for the partitions that were added to the topics.
-pub(crate) fn added(log: &Log, cursors: &[Cursor]) -> Vec<Cursor> {
-    let mut added = Vec::new();
-    for first in cursors.iter().filter(|cursor| cursor.partition == 0) {
+pub(crate) fn added(log: &Log, cursors: &[Cursor]) -> impl Iterator<Item = Cursor> {
+    cursors.iter().filter(|cursor| cursor.partition == 0).flat_map(|first| {
         let known = cursors.iter().filter(|cursor| cursor.topic == first.topic).count() as u32;
         let topic = log.topic(&first.topic).filter(|topic| topic.id == first.topic_id);
         let count = topic.map_or(0, |topic| topic.partitions.len() as u32);
-        added.extend((known..count).map(|partition| Cursor { partition, offset: 0, ..first.clone() }));
-    }
-    added
+        (known..count).map(|partition| Cursor { partition, offset: 0, ..first.clone() })
+    })
 }
 
 /// A cursor at offset 0 for each partition of a topic.

@@ -5,13 +5,14 @@ use crate::{
     rules::{Webhook, group_of_key, id_of},
 };
 use corduroy_log::{
-    NewRecord, NewTopic, NodeId, Role,
+    Config, NewRecord, NewTopic, NodeId, Role,
     backup::RestoreSource,
     testing::{RaftHooks, Sim as World, SimCluster, rounds},
     world::Tasks,
 };
 use corduroy_runtime::{
-    calls::CommandError,
+    Registry,
+    calls::{CommandError, CommandOptions},
     service::Contract as _,
     testing::{ServiceSim, SimServices},
 };
@@ -81,12 +82,14 @@ impl Receiver {
     }
 }
 
+fn services(receiver: &Receiver) -> impl Fn(Registry) -> Registry + use<> {
+    let transport = receiver.transport();
+    move |node| crate::testing::call_webhooks(node, transport.clone()).service(Webhook::new(RETRY.into()))
+}
+
 /// Three nodes, a topic with one partition, and a subscription to it.
 async fn cluster(sim: &ServiceSim, receiver: &Receiver, ordered: bool) -> SimServices {
-    let transport = receiver.transport();
-    let services =
-        move |node| crate::testing::call_webhooks(node, transport.clone()).service(Webhook::new(RETRY.into()));
-    let cluster = sim.cluster(3, services).await;
+    let cluster = sim.cluster(3, services(receiver)).await;
     cluster.logs().create_topic(NewTopic::new(TOPIC, 1)).await.expect("a new topic");
     command(&cluster, Command::Create(pb::Subscription { ordered, ..wanted(&[TOPIC]) })).await.expect("created");
     cluster
@@ -393,6 +396,94 @@ fn added_partition_is_delivered_from_its_beginning() {
 
         let called: Vec<String> = receiver.calls().into_iter().map(|(id, _)| id).collect();
         assert_eq!(called, [format!("news-1-0@{topic_id}")]);
+    });
+}
+
+/// One node with these limits, and a subscription to a topic with the longest name, which is also returned.
+async fn with_limits(
+    sim: &ServiceSim,
+    receiver: &Receiver,
+    (batch_bytes, record_bytes): (u64, u64),
+    ordered: bool,
+) -> (SimServices, String) {
+    let configure = move |config: &mut Config| {
+        config.limits.batch_bytes = batch_bytes;
+        config.limits.record_bytes = record_bytes;
+    };
+    let cluster = sim.cluster_with(1, services(receiver), configure).await;
+
+    let topic = "t".repeat(249);
+    let topic_id = cluster.logs().create_topic(NewTopic::new(&topic, 1)).await.expect("a new topic").id;
+    let cursors = vec![Cursor { topic: topic.clone(), topic_id, ..Cursor::default() }];
+    let subscription = pb::Subscription { ordered, cursors, ..wanted(&[&topic]) };
+    command(&cluster, Command::Create(subscription)).await.expect("created");
+    (cluster, topic)
+}
+
+#[test]
+fn backlog_is_read_resumed_and_deleted_with_the_lowest_limits() {
+    const EVENTS: usize = 60;
+    let events = || (0..EVENTS).map(|key| NewRecord { key: Some(format!("{key:0200}").into()), ..NewRecord::new("1") });
+
+    for (limits, ordered) in [((64 << 10, 32 << 10), true), ((64 << 10, 32 << 10), false), ((4 << 20, 16 << 10), true)]
+    {
+        ServiceSim::seed(1).run(async |sim| {
+            let receiver = Receiver::new(sim, false);
+            let (cluster, topic) = with_limits(sim, &receiver, limits, ordered).await;
+            let calls_after_append = async || {
+                cluster.logs().append(&topic, 0, events().collect()).await.expect("the node runs");
+                sim.sleep(SECOND).await;
+                receiver.calls().len()
+            };
+            assert_eq!(calls_after_append().await, EVENTS, "each event is read, and its first call fails");
+
+            receiver.well.store(true, Ordering::Relaxed);
+            set(&cluster, ID, Status::Active).await;
+            sim.sleep(SECOND).await;
+            assert_eq!(receiver.calls().len(), 2 * EVENTS, "each call is made before its retry is due");
+
+            receiver.well.store(false, Ordering::Relaxed);
+            assert_eq!(calls_after_append().await, 3 * EVENTS);
+            command(&cluster, Command::Delete(pb::Delete {})).await.expect("deleted");
+            sim.sleep(SECOND).await;
+            assert_eq!(cluster.aggregates::<Webhook>(1).await, BTreeMap::new());
+        });
+    }
+}
+
+/// The cursors of the new partitions do not fit into one event.
+#[test]
+fn many_added_partitions_are_read_with_the_lowest_limits() {
+    const PARTITIONS: u32 = 70;
+    ServiceSim::seed(1).run(async |sim| {
+        let receiver = Receiver::new(sim, true);
+        let (cluster, topic) = with_limits(sim, &receiver, (64 << 10, 16 << 10), false).await;
+
+        let name = topic.clone();
+        let grown = cluster.logs().on(1, async move |log| log.add_partitions(&name, PARTITIONS).await);
+        grown.await.expect("the node runs").expect("a plain topic can grow");
+        cluster.logs().append(&topic, PARTITIONS - 1, vec![NewRecord::new("1")]).await.expect("the node runs");
+        sim.sleep(2 * SECOND).await;
+        assert_eq!(receiver.calls().len(), 1);
+    });
+}
+
+/// Without its effect `read`, a webhook would look active, and never make a call again.
+#[test]
+fn operator_cannot_cancel_the_reading_of_a_webhook() {
+    ServiceSim::seed(1).run(async |sim| {
+        let receiver = Receiver::new(sim, true);
+        let cluster = cluster(sim, &receiver, false).await;
+
+        let options = CommandOptions::new(cluster.id());
+        let cancel =
+            cluster.on(1, async move |services| services.cancel_timer(Webhook::NAME, 0, 1, "", &options).await);
+        let error = cancel.await.expect("the node runs").expect_err("the first timer is the effect `read`");
+        assert!(error.to_string().contains("needs all its timers and effects"), "{error}");
+
+        append(&cluster, "a").await;
+        sim.sleep(SECOND).await;
+        assert_eq!(receiver.calls().len(), 1);
     });
 }
 

@@ -42,6 +42,14 @@ const GROUP: char = '~';
 /// Maximum bytes of an event's key in the name of a group. A longer key is replaced by its hash.
 const MAX_KEY: usize = 200;
 
+/// The bytes of a decision that are set aside for each group. With the longest names, a report needs 1.4 KiB for a new call, and 0.6
+/// KiB for each of [`PARTITIONS_PER_GROUP`].
+const GROUP_BYTES: u64 = 4 << 10;
+/// A report may name this many partitions for each group that it may have.
+pub(crate) const PARTITIONS_PER_GROUP: usize = 4;
+/// Maximum number of groups that one decision changes. The default limits allow that many.
+const MAX_GROUPS_PER_DECISION: u64 = 250;
+
 /// Name of the timer for the next attempt of a group.
 const RETRY_TIMER: &str = "retry";
 
@@ -62,6 +70,11 @@ impl Webhook {
     pub fn new(retry: Vec<Duration>) -> Self {
         Webhook { retry }
     }
+}
+
+/// Number of groups that one decision may queue calls in, wake or delete. `limit`: its bytes, if they are limited.
+pub(crate) fn groups_per_decision(limit: Option<u64>) -> usize {
+    (limit.unwrap_or(u64::MAX) / GROUP_BYTES).clamp(1, MAX_GROUPS_PER_DECISION) as usize
 }
 
 /// Prefix of the keys of a subscription's groups.
@@ -152,6 +165,10 @@ contract!(Webhook { name: "webhook", command: pb::Command, event: pb::Event, sta
 
 impl Service for Webhook {
     const PARTITIONS: u32 = 1;
+    /// Nothing would ask again for a cancelled `read` or `call`. Operators pause or delete the webhook instead.
+    const CANCELLABLE: bool = false;
+    /// A URL, the dead letter of a call, or a few groups must fit.
+    const MIN_DECISION_LIMIT: u64 = 4 * GROUP_BYTES;
 
     type Partition = ();
 

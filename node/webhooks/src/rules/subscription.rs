@@ -1,6 +1,7 @@
 //! Commands of clients: create, change, delete and test a subscription (a webhook). Its pending calls are in queues called groups.
 use super::{
-    RETRY_TIMER, ReadEvents, Webhook, call, change_group, emit, find, group_prefix, is_group, subscription_of,
+    RETRY_TIMER, ReadEvents, Webhook, call, change_group, emit, find, group_prefix, groups_per_decision, is_group,
+    subscription_of,
 };
 use crate::proto::{self as pb, Status, command::Command, event::Event, state::State};
 use corduroy::service::Row;
@@ -9,10 +10,6 @@ use std::time::Duration;
 
 /// Maximum number of subscriptions. One node sends for all of them.
 pub const MAX_SUBSCRIPTIONS: usize = 100;
-
-/// Maximum number of groups that one decision wakes or deletes. It writes the name of each up to three times. A name has at most
-/// 350 bytes, and a decision 1 MiB by default.
-const GROUPS_PER_DECISION: usize = 250;
 
 pub(crate) fn create(
     head: &Head<'_, Webhook>,
@@ -80,7 +77,8 @@ pub(crate) fn wake(head: &Head<'_, Webhook>, id: &str, from: &str, cx: &mut Deci
     let waits = |row: &Row<pb::State>| matches!(row.state.state, Some(State::Group(pb::Group { waits: true, .. })));
     let mut waiting = head.scan(&prefix).skip_while(|row| row.key.as_str() < from).filter(waits);
 
-    for Row { key: group, .. } in waiting.by_ref().take(GROUPS_PER_DECISION) {
+    let most = groups_per_decision(cx.place().decision_limit);
+    for Row { key: group, .. } in waiting.by_ref().take(most) {
         cx.timer_for(&group, RETRY_TIMER).cancel();
         change_group(head, &group, Event::CallDue(pb::CallDue {}), cx);
     }
@@ -100,12 +98,13 @@ pub(crate) fn delete(head: &Head<'_, Webhook>, key: &str, cx: &mut Decide<'_, We
         find(head, key)?;
     }
 
+    let most = groups_per_decision(cx.place().decision_limit);
     let mut groups = Vec::new();
-    for Row { key: group, .. } in head.scan(&prefix).take(GROUPS_PER_DECISION) {
+    for Row { key: group, .. } in head.scan(&prefix).take(most) {
         cx.timer_for(&group, RETRY_TIMER).cancel();
         groups.push(group);
     }
-    if groups.len() == GROUPS_PER_DECISION {
+    if groups.len() == most {
         cx.timer_for(&prefix, "delete")
             .after(Duration::ZERO, pb::Command { command: Some(Command::Delete(pb::Delete {})) });
     }

@@ -251,7 +251,8 @@ impl Services {
     /// command `timers` shows. An effect becomes a dead letter.
     ///
     /// # Errors
-    /// As [`Services::command`]. Refusals are `unknown-timer`, and `rule-violated` for a schedule that the program declares.
+    /// As [`Services::command`]. Refusals are `unknown-timer`, and `rule-violated` for a schedule that the program declares, or if
+    /// the service is not [`CANCELLABLE`](crate::service::Service::CANCELLABLE).
     pub async fn cancel_timer(
         &self,
         service: &str,

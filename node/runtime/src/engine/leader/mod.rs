@@ -43,7 +43,7 @@ use crate::{
         replica::{CommandStatus, Replica, Waiter, builds::Builds, idempotency::Share},
         start::ReadPage,
     },
-    service::{CommandId, EffectFunctions, Place, Start},
+    service::{CommandId, EffectFunctions, Place, Start, decision_limit},
 };
 use corduroy_log::{
     CommandWriter, Log, LogError, Partition, PartitionId, Retention, Term, Timestamp, Topic, WriteOutcome,
@@ -460,6 +460,7 @@ impl Leader<'_> {
             partitions: own.map_or(1, |topic| topic.partitions.len() as u32),
             peers: topics.iter().map(|topic| (topic.name.clone(), topic.partitions.len() as u32)).collect(),
             event_format: Some(executor.builds.all.event_format()),
+            decision_limit: Some(decision_limit(self.log.limits())),
         };
 
         if self.is_service_paused {

@@ -23,6 +23,12 @@ impl Executor {
             let why = "the timer or effect is not pending: it has ended, was replaced, or has never existed";
             return self.refuse(cause, Refusal::new("unknown-timer", why));
         };
+        let service = self.service.info();
+        if !service.is_cancellable {
+            let why =
+                format!("the service {} needs all its timers and effects, so none can be cancelled", service.name);
+            return self.refuse(cause, Refusal::rule("id", why));
+        }
         if is_declared_schedule(&timer) {
             let why = "a schedule that the program declares cannot be cancelled: pause the service, or deploy a build without it";
             return self.refuse(cause, Refusal::rule("id", why));
