@@ -119,11 +119,11 @@ impl Config {
         Config { joined: Some(node), ..Config::new(dir, cluster, own.id, vec![own]) }
     }
 
-    /// Checks the configuration.
+    /// Checks the configuration, as opening the log does, but touches no file.
     ///
     /// # Errors
     /// [`OpenError::Config`], which says what is wrong.
-    pub(crate) fn check(&self) -> Result<(), OpenError> {
+    pub fn check(&self) -> Result<(), OpenError> {
         self.check_nodes()?;
         check_limits(&self.limits)?;
         check_disk_timeouts(self.timing.disk)

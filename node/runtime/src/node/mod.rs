@@ -35,7 +35,7 @@ use crate::{
     telemetry::{self, Gauge, catalog::BUILD_INFO, logs},
 };
 use axum::Router;
-use corduroy_log::{Env, Halt, Log, NodeId, OpenError, backup::Store};
+use corduroy_log::{Config, Env, Halt, Log, NodeId, OpenError, backup::Store};
 use futures::{FutureExt as _, future::BoxFuture};
 use std::{
     fmt, mem::ManuallyDrop, ops::RangeInclusive, panic::resume_unwind, sync::Arc, thread::available_parallelism,
@@ -391,6 +391,7 @@ impl Builder {
         let warnings = self.check()?;
 
         let config = self.config.as_mut().ok_or(StartError::NoConfig)?;
+        check_log(config)?;
         self.services.install(&mut config.log)?;
         backup::prepare(config, self.open_bucket)?;
         Ok(warnings)
@@ -413,6 +414,13 @@ impl Builder {
         }
         Ok(ports)
     }
+}
+
+/// Refuses what the log would refuse when it opens. By then, a new node would have joined its cluster.
+fn check_log(NodeConfig { log, join, .. }: &NodeConfig) -> Result<(), OpenError> {
+    // A node that joins has no id yet, and no list of nodes.
+    let Config { node, nodes, .. } = if join.is_some() { Config::single(&log.dir) } else { log.clone() };
+    Config { node, nodes, ..log.clone() }.check()
 }
 
 #[cfg(feature = "testing")]

@@ -50,9 +50,18 @@ fn config_show_names_the_source_that_wins_and_hides_secrets() {
 fn config_check_refuses_what_a_node_refuses_with_the_same_error() {
     expect(run("config check", "", &[]), 0, &[]);
 
-    for mistake in
-        ["limits.recrod = 1", "limits.record = \"1TiB\"", "services = [\"oder\"]", "backup.to = \"b\"", "zone = "]
-    {
+    for mistake in [
+        "limits.recrod = 1",
+        "limits.record = \"1TiB\"",
+        "services = [\"oder\"]",
+        "backup.to = \"b\"",
+        "zone = ",
+        // The log wants a record to be smaller than a batch.
+        "limits.record = \"4MiB\"",
+        // Webhooks need 16 KiB and 64 KiB.
+        "limits.record = \"15KiB\"",
+        "limits = { record = \"16KiB\", batch = \"63KiB\" }",
+    ] {
         let [checked, started] = ["config check", "node"].map(|command| run(command, mistake, &[]));
         assert!(!checked.status.success(), "{mistake}");
         assert_eq!(checked, started, "{mistake}");
