@@ -14,6 +14,9 @@ from harness import say, until
 # The share of the run that each phase has. A phase without a share still has each of its faults once.
 DEFAULT_SHARES = {"first": 0.3, "steady": 0.5, "last": 0.2}
 STEADY_SHARES = {"first": 0, "steady": 1, "last": 0}
+# The preferred leader of the cluster map, so it also copies the backup. Another node would take that role at a random time, and its
+# process would then grow by about 40 MB in one step, which looks like a leak.
+STEADY_NODE = 1
 
 
 class Faults:
@@ -22,13 +25,14 @@ class Faults:
         self.first_program, self.next_program = cluster.program, next_program
         self.journal = []
         # The node that stays up, and later the times `from` and `to`.
-        self.steady = {"node": random.Random(seed).choice(cluster.nodes)}
+        self.steady = {"node": STEADY_NODE}
 
     def run(self, shares):
         faults = [self.kill_one, self.kill_all, self.cut_link, self.isolate]
         self.phase("first", shares["first"], self.cluster.nodes, self.update, [*faults, self.update])
 
         node = self.steady["node"]
+        until(f"node {node} copies the backup", lambda: self.cluster.backup().get("node") == node)
         process = self.cluster.processes[node]
         self.steady["from"] = self.times.now()
         others = [other for other in self.cluster.nodes if other != node]

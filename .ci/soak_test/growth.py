@@ -1,6 +1,10 @@
 """Samples what the nodes and the backup use, and compares it with the data that they keep. All sizes are in bytes.
 
-The bounds of the book have large constants, so a slow leak stays below them. `check_leak` looks for one in the node that stays up.
+The bounds of the book have large constants, so a slow leak stays below them. `check_leak` looks for one in the node that stays up, by
+two measures:
+
+    memory   the anonymous memory of the process, as Linux reports it. It includes what the allocator keeps after a burst
+    heap     the bytes that the program has allocated and not freed, as its metric `heap_bytes` reports them
 """
 import collections
 import contextlib
@@ -22,18 +26,18 @@ CLICK_RATE = Clicks.per_second * Clicks.SIZE
 OPEN_FILES = 200
 # Seconds in which the allocator and the buffers of a new process reach their size.
 WARM_UP = 600
-# Growth of memory that kept data need not explain: what the allocator holds varies by about this much.
-MEMORY_NOISE = 16 * MIB
 
-# The settings of the caches, and how much they can hold: bytes of each partition, and a share of the states.
-Caches = collections.namedtuple("Caches", "settings hot_tail share_of_states")
-DEFAULT_CACHES = Caches(settings="", hot_tail=16 * MIB, share_of_states=1)
+# The settings of the caches, and how much they can hold: bytes of each partition, and a share of the states. `noise` is the growth of
+# each measure that kept data need not explain.
+Caches = collections.namedtuple("Caches", "settings hot_tail share_of_states noise")
+DEFAULT_CACHES = Caches(settings="", hot_tail=16 * MIB, share_of_states=1, noise={"memory": 16 * MIB, "heap": 16 * MIB})
 SMALL_CACHES = Caches(
     # Views are off, because sled's cache grows by tens of megabytes beyond a small limit: see docs/internals/architecture.md.
     settings='limits = { hot_tail = "64KiB", index_cache = "256KiB", view_cache = "0B", state = "64KiB" }',
     hot_tail=MIB // 16,
     # sizing.md: changed aggregates stay in memory until they have an eighth of the size of their table.
     share_of_states=1 / 8,
+    noise={"memory": 16 * MIB, "heap": 2 * MIB},
 )
 
 
@@ -71,6 +75,7 @@ class Monitor:
             "passed": False,
             "seed": faults.seed,
             "seconds": vars(times),
+            "caches": caches.settings or "defaults",
             "progress": {},
             "checks": {},
             "steady": faults.steady,
@@ -84,8 +89,14 @@ class Monitor:
 
     def sample(self, _number):
         self.cluster.assert_running()
-        self.read_sizes()
+        steady = self.report["steady"]["node"]
+        metrics = self.scrape(steady)
+        self.topics |= gauges(metrics, "corduroy_topic_bytes", "topic")
+        self.states |= gauges(metrics, "corduroy_topic_state_bytes", "topic")
+
         kept, nodes = self.kept_data(), {str(node): self.usage(node) for node in self.cluster.nodes}
+        if heap := re.search(r"^heap_bytes\b.* (\d+)$", metrics, re.MULTILINE):
+            nodes[str(steady)]["heap"] = int(heap[1])
         self.samples.append({"at": self.times.now(), "nodes": nodes, "backup": disk_usage("backup"), "kept": kept, "bounds": self.bounds(kept)})
         self.save()
 
@@ -94,11 +105,11 @@ class Monitor:
         folders = {folder: disk_usage(f"{data}/{folder}") for folder in ["wal", "checkpoints", "views"]}
         return {"disk": disk_usage(data), **folders, **(process_usage(process) if process else {})}
 
-    def read_sizes(self):
+    def scrape(self, node):
+        """Empty if the node does not answer."""
         with contextlib.suppress(OSError, http.client.HTTPException):
-            metrics = self.cluster.metrics(self.report["steady"]["node"], timeout=2)
-            self.topics |= gauges(metrics, "corduroy_topic_bytes", "topic")
-            self.states |= gauges(metrics, "corduroy_topic_state_bytes", "topic")
+            return self.cluster.metrics(node, timeout=2)
+        return ""
 
     def kept_data(self):
         # The clicks are counted from the journal. Otherwise a retention that deletes nothing would raise its own bound.
@@ -132,23 +143,31 @@ class Monitor:
         assert all(share <= 1 for share, _ in peaks.values()), f"a bound was exceeded: {summary}"
         return f"the largest shares of the bounds were {summary}"
 
-    def check_leak(self):
+    def check_leak(self, measure):
         """Compares the medians of the first and the last fifth of the time in which one node stayed up, after its warm-up."""
         steady = self.report["steady"]
         if steady["to"] - steady["from"] < 2 * WARM_UP:
             raise TooShort(f"no node stayed up for {2 * WARM_UP // 60} minutes")
-        samples = [sample for sample in self.samples if steady["from"] + WARM_UP <= sample["at"] <= steady["to"]]
+        node = str(steady["node"])
+        warm = [sample for sample in self.samples if steady["from"] + WARM_UP <= sample["at"] <= steady["to"]]
+        samples = [sample for sample in warm if measure in sample["nodes"][node]]
+        assert len(samples) > len(warm) / 2, f"only {len(samples)} of {len(warm)} samples have the {measure}"
         first, last = samples[: len(samples) // 5], samples[-(len(samples) // 5) :]
 
         def growth(value_of):
             return statistics.median(map(value_of, last)) - statistics.median(map(value_of, first))
 
-        memory = growth(lambda sample: sample["nodes"][str(steady["node"])]["memory"])
+        used = growth(lambda sample: sample["nodes"][node][measure])
         kept = growth(lambda sample: sample["kept"]["cacheable"])
         minutes = growth(lambda sample: sample["at"]) / 60
-        summary = f"in {minutes:.0f} minutes, memory grew by {memory / 1e6:.1f} MB, and the data that a node may cache by {kept / 1e6:.1f} MB"
         # Small entries and decoded states take about twice their size on disk.
-        assert memory <= 2 * max(kept, 0) + MEMORY_NOISE, summary
+        allowed = 2 * max(kept, 0) + self.caches.noise[measure]
+
+        summary = (
+            f"in {minutes:.0f} minutes, the {measure} grew by {used / 1e6:.1f} MB of {allowed / 1e6:.1f} allowed, "
+            f"and the data that a node may cache by {kept / 1e6:.1f} MB"
+        )
+        assert used <= allowed, summary
         return summary
 
     def report_slopes(self):

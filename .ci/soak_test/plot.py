@@ -8,7 +8,7 @@ NODE_COLORS = {"1": "#0969DA", "2": "#E08A00", "3": "#1A7F37"}
 FAULT_KINDS = ["kill", "cut", "update", "finalize"]
 # Pixels: the area of a chart within its axes, and the positions of these areas.
 WIDTH, HEIGHT = 400, 140
-COLUMNS, ROWS = [75, 570], [190, 400, 610, 820]
+COLUMNS, ROWS = [75, 570], [190, 400, 610, 820, 1030]
 
 # `path`: the keys that lead to its value in a sample.
 Line = collections.namedtuple("Line", "label color path dashes", defaults=["none"])
@@ -30,12 +30,13 @@ def bound(name):
 CHARTS = [
     Chart("Anonymous memory, MB", [*nodes("memory"), kept("cacheable", "cacheable kept data")]),
     Chart("Data directory, MB", [*nodes("disk"), kept("total", "kept data"), bound("disk")]),
-    Chart("Open files", nodes("files"), unit=1),
+    Chart("Heap in use, MB", [*nodes("heap"), kept("cacheable", "cacheable kept data")]),
     Chart("Write-ahead log, MB", [*nodes("wal"), kept("total", "kept data")]),
     Chart("Backup, MB", [Line("backup", "#8250DF", ["backup"]), kept("total", "kept data"), bound("backup")]),
     Chart("Checkpoints, MB", [*nodes("checkpoints"), kept("states", "states")]),
     Chart("Kept data, MB", [Line("clicks", "#8250DF", ["kept", "clicks"]), Line("other topics", MUTED, ["kept", "logs"]), kept("states", "states")]),
     Chart("Views, MB", [*nodes("views"), kept("states", "states")]),
+    Chart("Open files", nodes("files"), unit=1),
 ]
 
 
@@ -94,7 +95,7 @@ class Figure:
 
     def chart(self, chart):
         yield text(0, -28, chart.title, size=14, is_bold=True)
-        yield from self.legend(chart.lines)
+        yield from self.legend(line for line in chart.lines if any(value_of(sample, line) is not None for sample in self.samples))
         if "from" in self.report["steady"]:
             yield self.span(self.report["steady"], 0, HEIGHT, SHADE)
 
@@ -133,8 +134,8 @@ class Figure:
 def draw(report):
     figure = Figure(report)
     return "\n".join([
-        '<svg width="1000" height="1000" viewBox="0 0 1000 1000" font-family="sans-serif" xmlns="http://www.w3.org/2000/svg">',
-        '<rect width="1000" height="1000" fill="#FFFFFF"/>',
+        '<svg width="1000" height="1210" viewBox="0 0 1000 1210" font-family="sans-serif" xmlns="http://www.w3.org/2000/svg">',
+        '<rect width="1000" height="1210" fill="#FFFFFF"/>',
         group(30, 38, figure.heading()),
         *(group(x, 92, figure.timeline()) for x in COLUMNS),
         *(group(x, y, figure.chart(chart)) for (y, x), chart in zip(itertools.product(ROWS, COLUMNS), CHARTS)),

@@ -1,9 +1,11 @@
 //! A program that uses every feature: the shop, and wallets with timers, dead letters, personal data, a workflow and a projection.
 //!
 //! The data in `tests/formats` was written by this program. So change its types only as a user may change those of a running service.
-use corduroy::prelude::*;
+use cap::Cap;
+use corduroy::{NodeHandle, prelude::*};
 use corduroy_shop::Shop;
 use corduroy_workflows::prelude::*;
+use mimalloc::MiMalloc;
 // Only for the features that it adds to other crates: see Cargo.toml.
 use proptest as _;
 use serde::{Deserialize, Serialize};
@@ -11,7 +13,7 @@ use std::{collections::HashMap, io, path::PathBuf};
 use tokio::fs;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Cap<MiMalloc> = Cap::new(MiMalloc, usize::MAX);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Wallet {
@@ -205,6 +207,14 @@ async fn approve(
     runs.signal(&id, is_approved).await.map(Json)
 }
 
+/// For `.ci/soak`. Unlike the size of the process, this excludes the freed memory that the allocator keeps.
+async fn report_heap(_: NodeHandle) {
+    loop {
+        metrics::gauge!("heap_bytes").set(ALLOCATOR.allocated() as f64);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 fn main() -> ExitCode {
     let routes = Routes::new()
         .route("/wallets/{id}", [get(show), post(send)])
@@ -219,6 +229,7 @@ fn main() -> ExitCode {
         .projection(open_total)
         .plugin(Workflows::default().with::<Transfers>())
         .node(|node, _| node.workflow_effect(async |job: Job<Receipt>| Ok(job.idempotency_key)))
+        .task(report_heap)
         .http(routes)
         .main()
 }
