@@ -28,7 +28,8 @@ OPEN_FILES = 200
 WARM_UP = 600
 
 # The settings of the caches, and how much they can hold: bytes of each partition, and a share of the states. `noise` is the growth of
-# each measure that kept data need not explain.
+# each measure that kept data need not explain. The allocator makes `memory` vary by about 16 MiB. Only the small caches allow a tight
+# limit for `heap`: with the default ones, the caches of the views fill, too, and `cacheable` does not count them.
 Caches = collections.namedtuple("Caches", "settings hot_tail share_of_states noise")
 DEFAULT_CACHES = Caches(settings="", hot_tail=16 * MIB, share_of_states=1, noise={"memory": 16 * MIB, "heap": 16 * MIB})
 SMALL_CACHES = Caches(
