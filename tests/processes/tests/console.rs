@@ -81,6 +81,7 @@ async fn shop_can_be_operated_in_a_browser() {
     check_updates_keep_focus_and_input(&browser, &node).await;
     create_topic_append_search_and_reset_a_cursor(&browser, &cluster, &node).await;
     check_open_record_survives_updates_and_errors(&browser, &node).await;
+    check_failed_updates_are_reported(&browser, &node).await;
     detect_dead_node_and_redrive_dead_letter(&browser, &mut cluster, &node).await;
     // Discards the failed requests from the time in which a node was dead.
     browser.take_console_errors().await;
@@ -324,6 +325,23 @@ async fn check_open_record_survives_updates_and_errors(browser: &Browser, node: 
     assert!(is_open().await, "an error page has replaced the record");
 }
 
+/// A page whose updates fail gives the reason, also if the user has scrolled down.
+async fn check_failed_updates_are_reported(browser: &Browser, node: &str) {
+    let page = format!("{node}/_corduroy/console/topics/clicks/0");
+    let says = |text: &str| format!("document.querySelector('#lost:not([hidden])')?.innerText.includes('{text}')");
+
+    browser.open(&page).await;
+    browser.run("const real = fetch; window.fetch = (_, request) => real('../deleted/0', request)").await;
+    browser.wait_for(&says("deleted")).await;
+
+    // The request ends neither with an answer nor with an error, like one to a node that hangs.
+    browser.open(&page).await;
+    browser.run("window.fetch = () => new Promise(() => {})").await;
+    browser.run("document.querySelector('main').style.height = '9000px'; scrollTo(0, 4000)").await;
+    browser.wait_for(&says("Connection lost")).await;
+    assert_eq!(browser.run("return document.querySelector('#lost').getBoundingClientRect().top >= 0").await, true);
+}
+
 /// Kills the voucher node and delivers an order. When the node is back, the event is too old and becomes a dead letter.
 /// Redriving it creates the voucher.
 async fn detect_dead_node_and_redrive_dead_letter(browser: &Browser, cluster: &mut Cluster, node: &str) {
@@ -366,7 +384,7 @@ async fn check_pages_without_quorum(browser: &Browser, cluster: &mut Cluster, no
     browser
         .wait_for("document.querySelector('#old .notice') && document.querySelectorAll('tbody tr').length >= 3")
         .await;
-    for page in ["topics/order", "topics/order/0", "orders"] {
+    for page in ["topics", "topics/order", "topics/order/0", "orders"] {
         browser.open(&format!("{node}/_corduroy/console/{page}")).await;
         // An age of ten digits counts from 1970.
         browser

@@ -199,6 +199,13 @@ impl PageRequest {
         })
     }
 
+    /// Notes that the page has no current data of a topic, if that topic has no quorum.
+    pub(super) fn check_quorum(&self, topic: &str) {
+        if self.lacks_quorum(topic) {
+            self.notices().is_stale = true;
+        }
+    }
+
     /// Shows a text above the title of this page, for example that a list is incomplete.
     pub fn add_notice(&self, text: String) {
         self.notices().texts.push(text);

@@ -191,14 +191,12 @@ fn retention(topic: &Topic) -> String {
 
 pub(super) async fn page(request: PageRequest) -> Response {
     let may_create = request.may(Method::POST, "/_corduroy/topics").await;
-    request.show(
-        "Topics",
-        request.get("/_corduroy/topics").await.map(|topics| Topics {
-            topics,
-            may_create,
-            form_token: request.form_token(),
-        }),
-    )
+    let topics = request.get::<Vec<Topic>>("/_corduroy/topics").await;
+    for topic in topics.iter().flatten() {
+        request.check_quorum(&topic.name);
+    }
+
+    request.show("Topics", topics.map(|topics| Topics { topics, may_create, form_token: request.form_token() }))
 }
 
 pub(super) async fn create(request: PageRequest, form: Bytes) -> Response {

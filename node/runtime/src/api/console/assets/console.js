@@ -16,12 +16,35 @@ document.addEventListener("htmx:before:swap", (event) => {
   if (!event.detail.ctx.response.raw.ok) event.preventDefault();
 });
 
-// Says that the connection is lost after two failed updates. A single one also fails when the user leaves the page.
+// The notice that the page is not being updated.
 const lost = document.getElementById("lost");
-let missing = 0;
+const connectionLost = lost.textContent;
+function report(text) {
+  // A screen reader reads out each new text.
+  if (lost.textContent !== text) lost.textContent = text;
+  lost.hidden = false;
+}
+
+// A node that hangs sends no error. The update is not cancelled, because a node without a quorum is slow, too.
+const OVERDUE_MS = 10_000;
+let overdue;
+document.addEventListener("htmx:before:request", () => {
+  overdue ??= setTimeout(report, OVERDUE_MS, connectionLost);
+});
+
+// It takes two failed updates to show the notice. A single one also fails when the user leaves the page.
+let failures = 0;
 document.addEventListener("htmx:finally:request", ({ detail: { ctx } }) => {
-  missing = ctx.response?.raw.ok && ctx.text ? 0 : missing + 1;
-  lost.hidden = missing < 2;
+  clearTimeout(overdue);
+  overdue = undefined;
+
+  if (ctx.response?.raw.ok && ctx.text) {
+    failures = 0;
+    lost.hidden = true;
+  } else if (++failures >= 2) {
+    const error = new DOMParser().parseFromString(ctx.text ?? "", "text/html").querySelector(".trouble p");
+    report(error ? `Showing old data, because the update failed: ${error.textContent}` : connectionLost);
+  }
 });
 
 // The colors and axes of a chart in an element.
@@ -37,6 +60,8 @@ const fromZero = { range: (_, low, high) => [0, Math.max(high, 1) * 1.05] };
 const rates = document.getElementById("rates");
 if (rates) {
   const data = [[], [], []];
+  // Ticks that are less than a second apart would repeat their label. The long ones are for a tab that was hidden.
+  const tickSeconds = [1, 2, 5, 10, 30, 60, 120, 300, 900, 3600, 6 * 3600, 86400];
   let before, plot;
   const sample = () => {
     const { appended, commit } = document.getElementById("live").dataset;
@@ -67,7 +92,7 @@ if (rates) {
       height: 150,
       tzDate: utc,
       series: [{ label: "Time", value: "{HH}:{mm}:{ss}" }, { label: "Records per second", stroke: lines[0], width: 2 }, { label: "Commit p99, ms", scale: "ms", stroke: lines[3], width: 2, value: (_, ms) => ms ?? "none" }],
-      axes: [{ ...axis, values: "{HH}:{mm}:{ss}", space: 90, size: 30 }, { ...axis, stroke: lines[0] }, { ...axis, stroke: lines[3], scale: "ms", side: 1, grid: { show: false } }],
+      axes: [{ ...axis, values: "{HH}:{mm}:{ss}", incrs: tickSeconds, space: 90, size: 30 }, { ...axis, stroke: lines[0] }, { ...axis, stroke: lines[3], scale: "ms", side: 1, grid: { show: false } }],
       scales: { x: { range: () => [data[0][0], data[0].at(-1)] }, y: fromZero, ms: fromZero },
     }, data, rates);
     requestAnimationFrame(showLatest);
