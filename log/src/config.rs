@@ -59,7 +59,7 @@ pub struct Config {
     /// The build of each of these services: the id of its executable, and its versions. The runtime sets it.
     #[doc(hidden)]
     pub builds: Vec<ServiceBuild>,
-    /// The latest protocol version that this node registers. Tests change it to simulate another build.
+    /// The latest protocol version that this node reports to the others. Tests change it to simulate another build.
     #[doc(hidden)]
     pub protocol: u32,
     /// Limits on records, memory, files and partitions.

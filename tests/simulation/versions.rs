@@ -34,6 +34,15 @@ impl Upgrade {
         Upgrade { cluster, upgraded }
     }
 
+    /// All nodes run the new build. The upgrade is not finalized.
+    async fn start_upgraded(sim: &Sim) -> Self {
+        let nodes = Upgrade::start(sim).await;
+        for node in 1..=3 {
+            nodes.upgrade(node).await;
+        }
+        nodes
+    }
+
     async fn upgrade(&self, node: NodeId) {
         self.upgraded.lock().unwrap().insert(node);
         self.restart(node).await;
@@ -65,10 +74,7 @@ impl Upgrade {
 fn all_nodes_can_go_back_until_the_upgrade_is_finalized() {
     let sim = Sim::seed(1);
     sim.run(async {
-        let nodes = Upgrade::start(&sim).await;
-        for node in 1..=3 {
-            nodes.upgrade(node).await;
-        }
+        let nodes = Upgrade::start_upgraded(&sim).await;
         sim.sleep(Duration::from_mins(2)).await;
         assert_eq!(nodes.used(), [LATEST_PROTOCOL; 3]);
 
@@ -150,6 +156,65 @@ fn finalizing_needs_every_node_and_then_halts_older_builds() {
         nodes.upgrade(2).await;
         nodes.cluster.ready().await;
         assert_eq!(nodes.used(), [old + 1; 3]);
+    });
+}
+
+/// An older build answers before it has registered. Until then, the cluster map has the node with the newer one.
+#[test]
+fn upgrade_is_not_finalized_while_a_node_goes_back() {
+    for seed in 0..12 {
+        let sim = Sim::seed(seed);
+        sim.run(async {
+            let nodes = Upgrade::start_upgraded(&sim).await;
+            nodes.cluster.kill(3);
+            sim.sleep(Duration::from_secs(5)).await;
+
+            let asked = 1 + seed % 3;
+            let try_to_finalize = async {
+                let mut refusal = String::new();
+                while !refusal.contains("node 3 does not know") {
+                    sim.sleep(Duration::from_micros(100)).await;
+                    if nodes.cluster.log(asked).is_some() {
+                        let finalized = nodes.cluster.on(asked, async |log: Log| log.finalize_upgrade().await).await;
+                        refusal = finalized.unwrap().expect_err("finalized beside an older build").to_string();
+                    }
+                }
+            };
+            futures::join!(nodes.downgrade(3), try_to_finalize);
+
+            nodes.cluster.ready().await;
+            assert_eq!(nodes.used(), [LATEST_PROTOCOL; 3], "seed {seed}");
+        });
+    }
+}
+
+/// The connections to such a node stay open for a while.
+#[test]
+fn upgrade_is_not_finalized_just_after_a_node_fell_silent() {
+    for silence in [SimCluster::power_cut, SimCluster::pause] {
+        let sim = Sim::seed(1);
+        sim.run(async {
+            let nodes = Upgrade::start_upgraded(&sim).await;
+            let leader = nodes.cluster.await_leader("_cluster", 0).await;
+            let silent = leader % 3 + 1;
+
+            silence(&nodes.cluster, silent);
+            let refusal = nodes.finalize(leader).await.unwrap_err();
+            assert!(refusal.contains(&format!("node {silent} does not answer")), "{refusal}");
+        });
+    }
+}
+
+#[test]
+fn upgrade_can_be_finalized_while_a_link_is_cut() {
+    let sim = Sim::seed(1);
+    sim.run(async {
+        let nodes = Upgrade::start_upgraded(&sim).await;
+        sim.cut(1, 3);
+        sim.sleep(Duration::from_secs(10)).await;
+        assert_eq!(nodes.cluster.log(1).unwrap().detours(), [(3, 2)].into());
+
+        assert_eq!(nodes.finalize(1).await, Ok(LATEST_PROTOCOL + 1));
     });
 }
 

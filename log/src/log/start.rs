@@ -202,7 +202,7 @@ impl ClusterParts {
         let map = Arc::new(ClusterMap::new(halter));
         let met: Vec<NodeId> = wal.peers().iter().map(|peer| peer.node).collect();
         let members = Members::new(config, identity.joined.then_some(&met), map.clone());
-        let directory = PeerDirectory::new(identity, env.rng.next_u64(), members.clone(), wal.clone());
+        let directory = PeerDirectory::new(identity, env.rng.next_u64(), config.protocol, members.clone(), wal.clone());
 
         let others = members.ids().into_iter().filter(|node| *node != config.node);
         let telemetry = Arc::new(Telemetry::new(config.recorder.clone()));

@@ -2,6 +2,7 @@
 use super::Log;
 use crate::{error::LogError, id::NodeId};
 use corduroy_proto::v1::{ProtocolRaised, cluster_event::Event};
+use futures::future::join_all;
 
 impl Log {
     /// The protocol version that the cluster uses: the version of all formats that its nodes write. A new cluster uses the latest one
@@ -21,9 +22,11 @@ impl Log {
         self.refresh_members().await?;
         let controller = self.controller();
         let members = controller.members.active();
-        let unreachable: Vec<NodeId> = self.disconnected_peers().into_keys().collect();
-        let next = controller.map.get().protocol_to_finalize(&members, &unreachable)?;
+        let next = controller.map.get().protocol_to_finalize(&members);
         let Some(protocol) = next else { return Ok(self.protocol()) };
+
+        let answers = join_all(members.iter().map(|node| async { (*node, self.ask_protocol(*node).await) })).await;
+        controller.map.get().check_finalize(protocol, &answers)?;
 
         self.change_map(Event::ProtocolRaised(ProtocolRaised { protocol })).await?;
         if self.protocol() < protocol {
@@ -33,5 +36,14 @@ impl Log {
 
         tracing::info!(protocol, "the upgrade is finalized");
         Ok(protocol)
+    }
+
+    /// The latest protocol version that the process of a member knows. `None`: it does not answer.
+    async fn ask_protocol(&self, node: NodeId) -> Option<u32> {
+        let own = self.controller().registration();
+        if node == own.id {
+            return Some(own.protocol);
+        }
+        self.inner.peers.link(node)?.ask_protocol().await
     }
 }

@@ -57,6 +57,8 @@ pub(crate) struct LocalIdentity {
     pub run: u64,
     /// Whether this node is part of the cluster. Otherwise it asks whether its id is free.
     pub joined: bool,
+    /// The latest protocol version that this build knows.
+    pub protocol: u32,
 }
 
 /// What this node knows about a peer.
@@ -98,11 +100,17 @@ pub(crate) enum HandshakeError {
 }
 
 impl PeerDirectory {
-    pub(crate) fn new(identity: &Identity, run: u64, members: Arc<dyn MemberList>, wal: Wal) -> Arc<Self> {
+    pub(crate) fn new(
+        identity: &Identity,
+        run: u64,
+        protocol: u32,
+        members: Arc<dyn MemberList>,
+        wal: Wal,
+    ) -> Arc<Self> {
         let known = wal.peers().into_iter().map(|peer| (peer.node, PeerRecord { identity: peer, run: None })).collect();
         let Identity { cluster, node, incarnation, boot_epoch, joined, .. } = *identity;
         let identity = PeerIdentity { node, incarnation, boot_epoch, confirmed: 0 };
-        let me = LocalIdentity { cluster, identity, run, joined: joined || members.has_joined() };
+        let me = LocalIdentity { cluster, identity, run, joined: joined || members.has_joined(), protocol };
         Arc::new(PeerDirectory { me, members, known: Mutex::new(known), save_lock: tokio::sync::Mutex::default(), wal })
     }
 
@@ -125,10 +133,10 @@ impl PeerDirectory {
 
     /// This node's part of a handshake.
     pub(crate) fn handshake(&self) -> Handshake {
-        let LocalIdentity { cluster, identity, run, joined } = &self.me;
+        let LocalIdentity { cluster, identity, run, joined, protocol } = &self.me;
         Handshake {
             protocol: protocol::OLDEST,
-            protocol_max: protocol::LATEST,
+            protocol_max: *protocol,
             cluster_id: cluster.0.to_vec().into(),
             node: identity.node,
             incarnation: identity.incarnation.to_vec().into(),

@@ -118,6 +118,8 @@ pub(crate) struct PeerConnection {
     pub(crate) connection: Connection,
     /// Run id of the peer's process.
     run: u64,
+    /// The latest protocol version that its build knows.
+    protocol: u32,
 }
 
 /// Why an attempt to connect failed.
@@ -229,6 +231,14 @@ impl Link {
         decode_groups(&refused)
     }
 
+    /// Asks the peer for the latest protocol version that its build knows. `None`: it does not answer.
+    ///
+    /// This takes a new handshake: the open connection may lead to a process that has ended unnoticed.
+    pub(crate) async fn ask_protocol(&self) -> Option<u32> {
+        let LinkContext { router, directory, .. } = &self.shared;
+        Some(connect(router, directory, &self.to, self.purpose).await.ok()?.protocol)
+    }
+
     /// Ends the pause before the next attempt to connect.
     pub(super) fn retry_now(&self) {
         self.retry_now.notify_one();
@@ -278,7 +288,7 @@ impl Link {
             let LinkContext { router, directory, .. } = &self.shared;
             let route_change = router.next_change(self.peer());
             let trouble = match connect(router, directory, &self.to, self.purpose).await {
-                Ok(PeerConnection { connection, run }) => {
+                Ok(PeerConnection { connection, run, .. }) => {
                     let began = Instant::now();
                     let trouble = self.run_session(connection, run).await;
                     if began.elapsed() > STABLE_AFTER {
@@ -435,7 +445,7 @@ pub(crate) async fn connect(
 
     match first_message(answer) {
         Ok(Body::Welcome(welcome)) => match directory.check_welcome(peer, &welcome).await {
-            Ok(()) => Ok(PeerConnection { connection, run: welcome.run }),
+            Ok(()) => Ok(PeerConnection { connection, run: welcome.run, protocol: welcome.protocol_max }),
             Err(HandshakeError::Refused(refused)) => {
                 tracing::error!(peer, address = %to.peer, detail = %refused.detail, "a peer failed the handshake");
                 Err(ConnectError::rejected(refused.detail))

@@ -55,7 +55,7 @@ fn node(sim: &Sim) -> Arc<ServerContext> {
     };
     let wal = Wal::open(&disk, options).unwrap();
     let map = Arc::default();
-    let directory = PeerDirectory::new(&identity, 70, members(&[1, 2, 3], &map), wal.clone());
+    let directory = PeerDirectory::new(&identity, 70, crate::protocol::LATEST, members(&[1, 2, 3], &map), wal.clone());
     let vitals =
         Arc::new(Vitals::new(wal, sim.env(1).clock, DiskTimeouts::default(), [2, 3].into_iter(), Arc::default()));
     let hosted = Arc::new(HostedPartitions::default());

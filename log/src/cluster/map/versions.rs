@@ -34,25 +34,28 @@ impl Map {
     }
 
     /// The version to which finalizing raises the cluster. `None`: no member knows a later one than the cluster uses.
-    pub(crate) fn protocol_to_finalize(
-        &self,
-        members: &[NodeId],
-        unreachable: &[NodeId],
-    ) -> Result<Option<u32>, LogError> {
-        let known_by = |node: &NodeId| self.common_protocol([*node]);
-        let Some(latest) = members.iter().map(known_by).max().filter(|latest| *latest > self.protocol()) else {
-            return Ok(None);
+    pub(crate) fn protocol_to_finalize(&self, members: &[NodeId]) -> Option<u32> {
+        members.iter().map(|node| self.common_protocol([*node])).max().filter(|latest| *latest > self.protocol())
+    }
+
+    /// Checks that all members know the version `protocol`. `answers` has each member with the version that its process has just
+    /// reported, if it has answered.
+    ///
+    /// The registrations alone do not show that. A node that is down may be getting the older build again, and an older build
+    /// runs for a moment before it has registered.
+    pub(crate) fn check_finalize(&self, protocol: u32, answers: &[(NodeId, Option<u32>)]) -> Result<(), LogError> {
+        let refuse = |why: String| Err(LogError::Invalid(format!("cannot finalize the upgrade: {why}")));
+        let is_older = |(node, answer): &&(NodeId, Option<u32>)| {
+            self.common_protocol([*node]) < protocol || answer.is_some_and(|known| known < protocol)
         };
 
-        let refuse = |why: String| Err(LogError::Invalid(format!("cannot finalize the upgrade: {why}")));
-        if let Some(node) = members.iter().find(|node| known_by(node) < latest) {
-            return refuse(format!("node {node} does not know protocol version {latest}. Upgrade all nodes first"));
+        if let Some((node, _)) = answers.iter().find(is_older) {
+            return refuse(format!("node {node} does not know protocol version {protocol}. Upgrade all nodes first"));
         }
-        // The map has the build with which a node last ran. One that is down may be getting the older build again.
-        if let Some(node) = members.iter().find(|node| unreachable.contains(node)) {
+        if let Some((node, _)) = answers.iter().find(|(_, answer)| answer.is_none()) {
             return refuse(format!("node {node} does not answer. Start it, replace it or remove it first"));
         }
-        Ok(Some(latest))
+        Ok(())
     }
 
     /// Applies `ProtocolRaised`. A node with an older build may have registered since the proposal, so the version is limited to

@@ -2,7 +2,7 @@ use super::*;
 
 fn me() -> LocalIdentity {
     let identity = PeerIdentity { node: 1, incarnation: [1; 16], boot_epoch: 1, confirmed: 0 };
-    LocalIdentity { cluster: ClusterId([1; 16]), identity, run: 70, joined: true }
+    LocalIdentity { cluster: ClusterId([1; 16]), identity, run: 70, joined: true, protocol: protocol::LATEST }
 }
 
 fn handshake() -> Handshake {

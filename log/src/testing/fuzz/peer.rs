@@ -76,7 +76,7 @@ pub fn peer(data: &[u8]) {
             let nodes = ids.iter().map(|id| NodeAddress::new(*id, format!("node-{id}"))).collect();
             Members::new(&Config::new(DIR, CLUSTER, 1, nodes), None, Arc::clone(&map))
         };
-        let directory = PeerDirectory::new(&identity, 70, members(&[1, 2, 3]), wal.clone());
+        let directory = PeerDirectory::new(&identity, 70, protocol::LATEST, members(&[1, 2, 3]), wal.clone());
 
         let sent: u64 = packets.iter().map(|packet| packet.messages.len() as u64).sum();
         let opening = Packet { messages: vec![PeerMessage { body: Some(first.clone()) }], confirmed: 0 };
