@@ -172,13 +172,17 @@ fn upgrade_is_not_finalized_while_a_node_goes_back() {
             let asked = 1 + seed % 3;
             let try_to_finalize = async {
                 let mut refusal = String::new();
-                while !refusal.contains("node 3 does not know") {
+                for _ in 0..10_000 {
                     sim.sleep(Duration::from_micros(100)).await;
                     if nodes.cluster.log(asked).is_some() {
                         let finalized = nodes.cluster.on(asked, async |log: Log| log.finalize_upgrade().await).await;
                         refusal = finalized.unwrap().expect_err("finalized beside an older build").to_string();
                     }
+                    if refusal.contains("node 3 does not know") {
+                        return;
+                    }
                 }
+                panic!("seed {seed}: the older build was never noticed: {refusal}");
             };
             futures::join!(nodes.downgrade(3), try_to_finalize);
 
