@@ -5,7 +5,7 @@ use crate::{
     http_client::{HttpClient, is_loopback, parse_address},
 };
 use corduroy_client::{Admin, Client, Credentials};
-use corduroy_runtime::config::{ADMIN_PORT, GRPC_PORT, HTTP_PORT};
+use corduroy_runtime::config::{ADMIN_PORT, GRPC_PORT, HTTP_PORT, parse_duration};
 use corduroy_tls::{Addresses, ClusterKey, KeyError};
 use futures::future::join_all;
 use std::{
@@ -89,7 +89,7 @@ struct TimeoutArgs {
         value_name = "TIME",
         env = "CORDUROY_TIMEOUT",
         default_value = "15s",
-        value_parser = humantime::parse_duration
+        value_parser = parse_duration
     )]
     timeout: Duration,
 }

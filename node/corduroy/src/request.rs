@@ -9,7 +9,7 @@ use crate::{
     output::{self, Format, Output},
 };
 use corduroy_client::Error;
-use corduroy_runtime::http::escaped;
+use corduroy_runtime::{config::parse_duration, http::escaped};
 use serde_json::{Map, Value};
 use std::{collections::BTreeSet, fmt::Display, ops::AsyncFnOnce, time::Duration};
 
@@ -61,7 +61,7 @@ pub struct HttpArgs {
         value_name = "TIME",
         env = "CORDUROY_TIMEOUT",
         default_value = "35s",
-        value_parser = humantime::parse_duration
+        value_parser = parse_duration
     )]
     timeout: Duration,
 }

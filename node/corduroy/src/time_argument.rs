@@ -1,4 +1,5 @@
 //! Points in time on the command line.
+use corduroy_runtime::config::parse_duration;
 use std::time::SystemTime;
 
 /// Parses a time (RFC 3339), a day (its start in UTC), seconds since 1970 as `date -d` does, or `-5m` for five minutes
@@ -11,18 +12,23 @@ pub(super) fn parse_time(text: &str, now: SystemTime) -> Result<SystemTime, Stri
 
 /// As [`parse_time`], for a flag that takes only times. It needs no `@`, and an age needs no sign.
 pub(super) fn parse_time_or_age(text: &str, now: SystemTime) -> Result<SystemTime, String> {
-    let is_age = text.ends_with(char::is_alphabetic) && humantime::parse_duration(text).is_ok();
+    let is_age = text.ends_with(char::is_alphabetic) && parse_duration(text).is_ok();
     let sign = if is_age { "-" } else { "" };
     let signed = format!("{sign}{}", text.strip_prefix('@').unwrap_or(text));
 
     parse(&signed, now).map_err(|why| format!("{why}; try 2026-11-27T10:00:00Z, 2026-11-27, or 15m for 15 minutes ago"))
 }
 
+/// For showing a time as RFC 3339. Times before 1970 and after 9999 are moved to these limits.
+pub(super) fn to_timestamp(time: SystemTime) -> jiff::Timestamp {
+    jiff::Timestamp::try_from(time.max(SystemTime::UNIX_EPOCH)).unwrap_or(jiff::Timestamp::MAX)
+}
+
 /// The error is only the reason. The caller adds the forms that its argument takes.
 fn parse(text: &str, now: SystemTime) -> Result<SystemTime, String> {
     match text.strip_prefix('-') {
         Some(ago) => {
-            let ago = humantime::parse_duration(ago).map_err(|error| error.to_string())?;
+            let ago = parse_duration(ago).map_err(|_| "invalid age")?;
             now.checked_sub(ago).ok_or_else(|| "too long ago".into())
         }
         None => {

@@ -15,6 +15,7 @@ use corduroy::{
         http::{StatusCode, header},
         response::{IntoResponse, Response},
     },
+    config::{parse_duration, show_duration},
     http::{Paging, Path, delete, get, names, patch, post, time},
     service::Consistency,
 };
@@ -160,7 +161,7 @@ impl SubscriptionJson {
                 Status::Active => "active",
                 Status::Paused => "paused",
             },
-            max_age: max_age.map(|age| humantime::format_duration(age).to_string()),
+            max_age: max_age.map(show_duration),
             reason: Some(found.reason).filter(|reason| !reason.is_empty()),
             created_at: time::show(found.created_at),
             created_by: Some(found.created_by).filter(|name| !name.is_empty()),
@@ -266,7 +267,7 @@ async fn create(
         Some("earliest") => true,
         Some(_) => return Err(Problem::rule("from", "expected latest or earliest")),
     };
-    let max_age = wanted.max_age.as_deref().map(humantime::parse_duration).transpose();
+    let max_age = wanted.max_age.as_deref().map(parse_duration).transpose();
     let max_age = max_age.map_err(|_| Problem::malformed("maxAge", "expected a duration such as 2days"))?;
 
     let wanted = pb::Subscription {

@@ -273,7 +273,9 @@ async fn waiting_checkout_is_shown_with_its_timer_until_it_ends() {
         let [timer] = &timers.body.as_array().unwrap()[..] else { panic!("{timers:?}") };
         assert_eq!((&timer["command"], &timer["due"]), (&json!("Deadline"), &saga["deadline"]), "{timer}");
     }
-    assert_eq!(others.get(0, "/sagas?older=soon").await.problem(), "malformed");
+    for older in ["soon", "18446744073709551615s1000000000ns"] {
+        assert_eq!(others.get(0, &format!("/sagas?older={older}")).await.problem(), "malformed", "{older}");
+    }
 
     cluster.nodes[3].start();
     cluster.nodes[3].wait_ready();

@@ -307,6 +307,11 @@ async fn invalid_webhooks_are_refused(callers: &HttpClient) {
         (json!({ "url": here, "topics": ["order"], "secrets": ["none"] }), "rule-violated", json!("secrets[0]")),
         (json!({ "url": here, "topics": ["stock"], "format": "order-update" }), "rule-violated", json!("topics")),
         (json!({ "url": here, "topics": ["order"], "maxAge": "old" }), "malformed", json!("maxAge")),
+        (
+            json!({ "url": here, "topics": ["order"], "maxAge": "18446744073709551615s1000000000ns" }),
+            "malformed",
+            json!("maxAge"),
+        ),
         (json!({ "topics": ["order"] }), "malformed", json!("")),
     ] {
         let refused = callers.ask(0, "POST", "/_corduroy/webhooks", &[], Some(&wanted)).await.unwrap();

@@ -7,6 +7,7 @@ use crate::{
     records::rfc3339,
 };
 use corduroy_client::{AccessInfo, Admin, Credentials, Error};
+use corduroy_runtime::config::{parse_duration, show_duration};
 use corduroy_tls::save_secret;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 use serde_json::{Value, json};
@@ -65,7 +66,7 @@ enum Command {
         /// Name, as printed by `list`.
         name: String,
         /// How long the old credentials stay valid, unless they expire before. 0s if they were stolen.
-        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_duration)]
         overlap: Duration,
         /// Print only the token.
         #[arg(long)]
@@ -126,7 +127,7 @@ struct Issue {
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Time after which the credentials expire, such as 90d. Default: the setting access.max_validity, or never.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     valid: Option<Duration>,
 }
 
@@ -144,7 +145,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
             Command::Renew { name, overlap, token, issue } => {
                 issue.check_output()?;
                 let renewed = admin.renew_access(name, issue.valid, *overlap).await?;
-                let old = format!("the old credentials of {name} end within {}", humantime::format_duration(*overlap));
+                let old = format!("the old credentials of {name} end within {}", show_duration(*overlap));
                 issue.write(&renewed, *token).map_err(|why| Failure::refused(format!("{why}. Renew again: {old}")))?;
                 eprintln!("{old}");
             }

@@ -14,7 +14,10 @@ use corduroy_log::{
     backup::{BackupError, BackupOptions, BackupSource, BackupSummary, back_up},
 };
 use corduroy_proto::v1::{BackupRun, BackupState, ReadReplicaRequest, ReadReplicaResponse};
-use corduroy_runtime::{config::is_bucket, program::in_hints};
+use corduroy_runtime::{
+    config::{is_bucket, parse_duration},
+    program::in_hints,
+};
 use futures::future::BoxFuture;
 use prost::Message as _;
 use serde_json::json;
@@ -62,7 +65,7 @@ pub(super) struct Args {
 }
 
 fn parse_keep(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).ok().filter(|time| *time >= Duration::from_secs(10));
+    let time = parse_duration(text).ok().filter(|time| *time >= Duration::from_secs(10));
     time.ok_or_else(|| "expected a time of at least 10s, such as 30d".into())
 }
 

@@ -5,6 +5,7 @@ use crate::{
     connect::AdminArgs,
     exit::Failure,
     output::{Format, Output, show_size},
+    time_argument::to_timestamp,
 };
 use corduroy_runtime::status::ClusterReport;
 use serde_json::{Value, json};
@@ -48,7 +49,7 @@ pub(super) fn run(
     format: Option<Format>,
 ) -> Result<(), Failure> {
     block_on(admin.run(async |admin| {
-        let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        let now = format!("{:.0}", to_timestamp(SystemTime::now()));
         let path = output.clone().unwrap_or_else(|| format!("debug-{}.json", now.replace([':', '-'], "")).into());
 
         let mut report = ClusterReport::collect_since(&admin, UNIX_EPOCH, true).await?;

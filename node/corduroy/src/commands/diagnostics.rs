@@ -7,6 +7,7 @@ use crate::{
     exit::Failure,
     output::{Format, Output, show_size, table},
     time_argument::parse_time_or_age,
+    time_argument::to_timestamp,
 };
 use corduroy_runtime::status::{
     Backup, ClusterReport, Consumer, ConsumerLag, Diagnostics, DiskUsage, Election, Page, StageLatency, TopicUsage,
@@ -332,7 +333,7 @@ fn backup_row(run: &Backup) -> Vec<String> {
 
 pub(super) fn elections(args: &ElectionsArgs, format: Option<Format>) -> Result<(), Failure> {
     run(Page::Elections, &args.admin, args.since, format, &|found| {
-        let since = humantime::format_rfc3339_seconds(args.since.max(SystemTime::UNIX_EPOCH));
+        let since = format!("{:.0}", to_timestamp(args.since));
         let headings = ["time", "partition", "term", "leader", "without a leader", "reason"];
         let text = match &found.elections[..] {
             [] => format!("no change of leader since {since}"),

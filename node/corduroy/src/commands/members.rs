@@ -10,8 +10,10 @@ use crate::{
 use corduroy_client::{ClusterStatus, DiskView, Error, MoveView, NodeView, Removal};
 use corduroy_log::CLUSTER_TOPIC;
 use corduroy_log::ServiceBuild;
-use corduroy_runtime::status::{Member, Move};
-use humantime::format_duration;
+use corduroy_runtime::{
+    config::{parse_duration, show_duration},
+    status::{Member, Move},
+};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -61,7 +63,7 @@ enum Command {
         #[arg(long)]
         yes: bool,
         /// Wait at most for this time, and then exit with 1. Default: no limit.
-        #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         wait: Option<Duration>,
         /// Only begin the removal.
         #[arg(long, conflicts_with = "wait")]
@@ -311,7 +313,7 @@ fn describe_disk(disk: &DiskView) -> String {
 }
 
 fn move_cells(found: &MoveView) -> Vec<String> {
-    let since = format_duration(Duration::from_secs(found.since.as_secs()));
+    let since = show_duration(Duration::from_secs(found.since.as_secs()));
     vec![
         format!("{}/{}", found.topic, found.partition),
         found.losing(),

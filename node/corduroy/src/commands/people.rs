@@ -6,7 +6,10 @@ use crate::{
     output::{self, Format, Output, table},
     request::{HttpArgs, Request},
 };
-use corduroy_runtime::erasure::{BackupVerdict, NodeVerdict, PersonReport};
+use corduroy_runtime::{
+    config::{parse_duration, show_duration},
+    erasure::{BackupVerdict, NodeVerdict, PersonReport},
+};
 use std::time::{Duration, Instant};
 
 const PEOPLE: &str = "/_corduroy/people";
@@ -44,7 +47,7 @@ enum Command {
         /// Id of the person, as the program passes it to `seal`.
         id: String,
         /// Maximum time to wait for a continuous backup.
-        #[arg(long, value_name = "TIME", default_value = "2m", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_duration)]
         wait: Duration,
         /// Do not ask.
         #[arg(long)]
@@ -126,7 +129,7 @@ async fn forget(
             format!(
                 "person {id:?} is forgotten, but {behind} has not recorded that within {}, so a restore would bring them back. See \
                  `corduroy status`, and repeat this command",
-                humantime::format_duration(wait)
+                show_duration(wait)
             ),
         )),
     }

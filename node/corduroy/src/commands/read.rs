@@ -9,7 +9,7 @@ use crate::{
     time_argument::parse_time,
 };
 use corduroy_client::{Client, Consistency, Error, Offsets, ReadOptions, Record, Timestamp};
-use corduroy_runtime::{program, service::Decoder};
+use corduroy_runtime::{config::show_duration, program, service::Decoder};
 use futures::{
     StreamExt as _,
     future::{join_all, try_join_all},
@@ -237,7 +237,7 @@ fn clock_warning(time: Timestamp, now: Timestamp) -> Option<String> {
         format!(
             "a record has a time {} in the future, because the clock of this machine or those of the nodes were wrong. \
              So --from may select older records than you expect: give an offset instead",
-            humantime::format_duration(ahead)
+            show_duration(ahead)
         )
     })
 }
@@ -516,6 +516,6 @@ mod tests {
         let warning = |seconds: u64| clock_warning(Timestamp(seconds * 1_000_000), Timestamp(100_000_000));
         assert_eq!([0, 100, 160].map(warning), [None, None, None]);
         let text = warning(100 + 86_400).expect("a day ahead");
-        assert!(text.starts_with("a record has a time 1day in the future"), "{text}");
+        assert!(text.starts_with("a record has a time 1d in the future"), "{text}");
     }
 }

@@ -4,11 +4,12 @@ use crate::{
     exit::Failure,
     output::{self, Format, field},
     request::{self, HttpArgs, Request},
+    time_argument::to_timestamp,
 };
 use corduroy_runtime::status::show_seconds;
 use serde::Deserialize;
 use serde_json::Value;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 /// List the latest requests to services, with their outcomes.
 ///
@@ -89,7 +90,7 @@ impl Summary {
 
 /// The value of the parameter `since`.
 pub(super) fn since_text(since: Option<SystemTime>) -> Option<String> {
-    since.map(|time| humantime::format_rfc3339(time.max(UNIX_EPOCH)).to_string())
+    since.map(|time| to_timestamp(time).to_string())
 }
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {

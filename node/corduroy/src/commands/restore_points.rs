@@ -9,7 +9,7 @@ use corduroy_log::{
     Env, Timestamp,
     backup::{ClusterBackup, Repository, list_points},
 };
-use corduroy_runtime::status::show_seconds;
+use corduroy_runtime::{config::show_duration, status::show_seconds};
 use serde_json::{Value, json};
 
 pub(super) fn run(repository: &Repository, format: Option<Format>) -> Result<(), Failure> {
@@ -50,7 +50,7 @@ fn describe(backup: &ClusterBackup) -> String {
                 "The last restore point is {} old, and has {}. Points are kept for {}.",
                 between(*last.end(), Env::real().clock.now()),
                 show_size(backup.bytes),
-                humantime::format_duration(backup.keep)
+                show_duration(backup.keep)
             ));
         }
         None if backup.problems.is_empty() && backup.warnings.is_empty() => {

@@ -10,7 +10,7 @@ use crate::{
     output::{Format, Output, table},
 };
 use corduroy_client::PartitionView;
-use corduroy_runtime::status::ClusterReport;
+use corduroy_runtime::{config::parse_duration, status::ClusterReport};
 use std::time::Duration;
 
 /// Show whether the cluster is healthy, what is wrong, and what helps.
@@ -45,7 +45,7 @@ A partition of a service has processed the records below offset in partition sou
 or full. The state of a view is opening, rebuilding, following or failing; behind counts records.")]
 pub(super) struct Args {
     /// Wait until there is no problem, no partition moves, no replica is stalled, and no link is broken. At most for TIME, if it is given.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     wait: Option<Option<Duration>>,
     /// Exit with 1 also if there are only warnings.
     #[arg(long)]

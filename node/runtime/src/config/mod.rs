@@ -7,6 +7,7 @@
 //! - `settings`: the settings of a node, one line each. `reader`: reads one, and checks its range.
 //! - `flags`: the settings that also have a flag. `validate`: checks them. `join`: checks those for joining a cluster.
 //! - `load`: merges the sources and refuses unknown keys. `units`: sizes, times, lists of names, and switches.
+//! - `duration`: parses and shows times, also for commands and HTTP routes.
 //! - `secrets`: where secrets may be configured. `backup`: the settings of the continuous backup.
 //!
 //! Sizes and times have units (`"4MiB"`, `"250ms"`). An invalid value is refused with one sentence that names the key,
@@ -16,6 +17,7 @@
 //! that starts a node (`every_setting_has_an_effect`).
 
 mod backup;
+mod duration;
 mod flags;
 mod join;
 mod load;
@@ -36,11 +38,13 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 
 pub use self::{
     backup::{BackupConfig, is_bucket},
+    duration::{InvalidDuration, parse_duration, show_duration},
     flags::{Flags, InvalidNodeEntry, NodeEntry},
     load::{ConfigSources, LoadedConfig, Origin, Setting, keys, reference},
     reader::SettingsReader,
 };
 pub(crate) use self::{
+    duration::{MONTH, YEAR},
     secrets::hide_in_urls,
     units::Size,
     validate::{reachable_address, split_address},

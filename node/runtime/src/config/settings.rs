@@ -3,7 +3,7 @@
 //!
 //! A default is in the `Default` of the struct that has the field: in `mod.rs`, or in `Limits` and `Timing` of the log.
 use super::{
-    ConfigError, LogFile, NodeConfig, SecurityConfig, ServiceConfig, SettingsReader, StateLimits, units::Size,
+    ConfigError, LogFile, NodeConfig, SecurityConfig, ServiceConfig, SettingsReader, StateLimits, YEAR, units::Size,
 };
 use corduroy_log::{Config, DiskTimeouts, Limits, NodeAddress, Timing};
 use corduroy_tls::OwnCertificate;
@@ -15,8 +15,6 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 const HOUR: Duration = Duration::from_secs(3_600);
-/// 365.25 days, which errors show as `1year`.
-const YEAR: Duration = Duration::from_secs(31_557_600);
 
 /// The settings of a node that should be equal on all nodes, because the node that leads or is asked decides with its own value.
 /// Programs add theirs with [`SettingsReader::shared`].

@@ -304,7 +304,7 @@ fn value_out_of_range_names_key_value_range_and_origin() {
     let environment = BTreeMap::from([("CORDUROY_TIMING_HEARTBEAT".into(), "1us".into())]);
     let refusal = NodeConfig::load(&ConfigSources { environment, flags: flags(), ..ConfigSources::default() })
         .expect_err("out of range");
-    assert_eq!(refusal.to_string(), "timing.heartbeat = 1us (from CORDUROY_TIMING_HEARTBEAT): must be from 10ms to 5s");
+    assert_eq!(refusal.to_string(), "timing.heartbeat = 1µs (from CORDUROY_TIMING_HEARTBEAT): must be from 10ms to 5s");
 }
 
 #[test]

@@ -1,4 +1,5 @@
 //! Types of settings: sizes and times with units, lists of names, and switches.
+use super::{InvalidDuration, parse_duration, show_duration};
 use serde::{Deserialize, Deserializer, de};
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -16,30 +17,24 @@ pub struct Names(pub Vec<String>);
 /// Whether something is enabled: `true`, or as in environment variables `1`, `yes` or `on`. Empty: not set.
 pub struct Switch(pub Option<bool>);
 
-/// A text that is not a size or a time.
+/// A text that is not a size.
 #[derive(Debug, thiserror::Error)]
-pub enum UnitError {
-    /// The text was to be a [`Size`].
-    #[error("{0:?} is not a size; write it like \"4MiB\" or \"512KiB\"")]
-    Size(String),
-    /// The text was to be a [`Span`].
-    #[error("{0:?} is not a time; write it like \"250ms\" or \"10s\"")]
-    Span(String),
-}
+#[error("{0:?} is not a size; write it like \"4MiB\" or \"512KiB\"")]
+pub struct InvalidSize(String);
 
 impl FromStr for Size {
-    type Err = UnitError;
+    type Err = InvalidSize;
 
-    fn from_str(text: &str) -> Result<Self, UnitError> {
-        text.parse::<bytesize::ByteSize>().map(|size| Size(size.as_u64())).map_err(|_| UnitError::Size(text.to_owned()))
+    fn from_str(text: &str) -> Result<Self, InvalidSize> {
+        text.parse::<bytesize::ByteSize>().map(|size| Size(size.as_u64())).map_err(|_| InvalidSize(text.to_owned()))
     }
 }
 
 impl FromStr for Span {
-    type Err = UnitError;
+    type Err = InvalidDuration;
 
-    fn from_str(text: &str) -> Result<Self, UnitError> {
-        humantime::parse_duration(text).map(Span).map_err(|_| UnitError::Span(text.to_owned()))
+    fn from_str(text: &str) -> Result<Self, InvalidDuration> {
+        parse_duration(text).map(Span)
     }
 }
 
@@ -51,7 +46,7 @@ impl fmt::Display for Size {
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        humantime::format_duration(self.0).fmt(f)
+        f.write_str(&show_duration(self.0))
     }
 }
 

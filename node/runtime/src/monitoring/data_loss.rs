@@ -1,6 +1,7 @@
 //! Describes the records that a change of a topic deletes. The command line and the console show this before they ask for
 //! confirmation. Pure.
 use super::status::show_size;
+use crate::config::{MONTH, YEAR};
 use corduroy_client::{ClusterStatus, PartitionView, Retention, TopicInfo};
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ pub fn content(cluster: &ClusterStatus, topic: &TopicInfo) -> Option<String> {
 
 /// A time in its largest whole unit. A year has 365.25 days, and a month 30.44.
 pub fn show_age(age: Duration) -> String {
-    let units = [(31_557_600, "y"), (2_630_016, "months"), (86_400, "d"), (3600, "h"), (60, "min")];
+    let units = [(YEAR.as_secs(), "y"), (MONTH.as_secs(), "months"), (86_400, "d"), (3600, "h"), (60, "min")];
     let (seconds, unit) =
         units.into_iter().find(|(seconds, _)| age.as_secs().is_multiple_of(*seconds)).unwrap_or((1, "s"));
     format!("{}{unit}", age.as_secs() / seconds)

@@ -11,7 +11,7 @@ use std::{ops::RangeInclusive, time::Duration};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
-/// 365.25 days, which errors show as `1year`.
+/// 365.25 days, which errors show as `1y`.
 const YEAR: Duration = Duration::from_secs(31_557_600);
 
 const PARTITIONS: RangeInclusive<u32> = 1..=256;

@@ -6,7 +6,7 @@ use crate::{
         rules::{Order, StatusNames, of_status, participant_name, step},
     },
 };
-use corduroy::{axum::response::Response, http::Paging, prelude::*};
+use corduroy::{axum::response::Response, config::parse_duration, http::Paging, prelude::*};
 use corduroy_shop_proto::order::{self as pb, Status};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -65,7 +65,7 @@ impl Saga {
 async fn list(orders: Caller<Order>, Query(filter): Query<SagaFilter>, paging: Paging) -> Result<Response, Problem> {
     let state = filter.state.as_deref();
     ids::one_of("state", state, &["reserving", "releasing"])?;
-    let older = filter.older.as_deref().map(humantime::parse_duration).transpose();
+    let older = filter.older.as_deref().map(parse_duration).transpose();
     let older = older.map_err(|_| Problem::malformed("older", "expected a duration such as 30s"))?;
     let before = older.map(|older| orders.now().0.saturating_sub(u64::try_from(older.as_micros()).unwrap_or(u64::MAX)));
 

@@ -225,6 +225,9 @@ fn read_finds_records_by_key_and_time_and_explains_errors() {
     );
     let error = up.refused(2, &["read", "orders", "--from", "@yesterday"]);
     assert!(error.contains("@yesterday is not a time: ") && error.contains("try @2026-11-27T10:00:00Z"), "{error}");
+    let overflow = "18446744073709551615s1000000000ns";
+    assert!(up.refused(2, &["read", "orders", "--from", &format!("@-{overflow}")]).contains("is not a time"));
+    assert!(up.refused(2, &["status", "--wait", overflow]).contains("is not a time"));
     assert!(up.refused(2, &["read", "orders", "--key", "k", "--follow"]).contains("cannot be used with"), "{error}");
 
     up.pipe(&["append", "plain", "--key", "-5"], b"negative\n");

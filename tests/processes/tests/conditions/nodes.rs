@@ -193,7 +193,7 @@ async fn settings_of_one_node_do_not_match_those_of_the_others() {
     restart_with(cluster.node(3), &settings);
 
     kafka_port.appears(&cluster, "node 1 has no Kafka port").await;
-    setting.appears(&cluster, "`idempotency.keep` differs: 1day on nodes 1, 2; 1h on node 3").await;
+    setting.appears(&cluster, "`idempotency.keep` differs: 1d on nodes 1, 2; 1h on node 3").await;
     timing.appears(&cluster, "node 3 has a `timing.heartbeat` of 200 ms").await;
 }
 

@@ -2,7 +2,7 @@
 //! be shut down.
 use crate::{commands::up::wait::ProgressLine, exit::Failure, output::count};
 use corduroy_client::{Admin, ClusterStatus};
-use humantime::format_duration;
+use corduroy_runtime::config::show_duration;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -46,7 +46,7 @@ pub(super) async fn wait(admin: &Admin, id: u64, limit: Option<Duration>) -> Res
                 if let Some(limit) = limit.filter(|limit| start.elapsed() >= *limit) {
                     return Err(Failure::refused(format!(
                         "node {id} has not left within {}: {why}. The removal goes on. If the node runs, do not stop it yet",
-                        format_duration(limit)
+                        show_duration(limit)
                     )));
                 }
                 last_leaving = Instant::now();

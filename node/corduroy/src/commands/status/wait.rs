@@ -4,8 +4,7 @@ use crate::{
     exit::{FAILED, Failure, UNREACHABLE},
 };
 use corduroy_client::Admin;
-use corduroy_runtime::status::ClusterReport;
-use humantime::format_duration;
+use corduroy_runtime::{config::show_duration, status::ClusterReport};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -47,7 +46,7 @@ pub(super) async fn until_settled(admin: &Admin, limit: Option<Duration>) -> Res
 
         if let Some(limit) = limit.filter(|limit| start.elapsed() >= *limit) {
             let why = if reasons.is_empty() { "it has just settled".to_owned() } else { reasons.join("\n  ") };
-            let text = format!("the cluster has not settled within {}:\n  {why}", format_duration(limit));
+            let text = format!("the cluster has not settled within {}:\n  {why}", show_duration(limit));
             return Err(Failure::new(code, text));
         }
         sleep(POLL_INTERVAL).await;

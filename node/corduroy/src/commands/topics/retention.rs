@@ -2,7 +2,7 @@
 use crate::output::show_size;
 use bytesize::ByteSize;
 use corduroy_client::Retention;
-use corduroy_runtime::data_loss::show_age;
+use corduroy_runtime::{config::parse_duration, data_loss::show_age};
 use std::time::Duration;
 
 /// The value of `--retain`.
@@ -42,7 +42,7 @@ fn parse(text: &str) -> Result<Retention, String> {
                 limit.parse::<ByteSize>().ok().filter(|size| (1..u64::MAX).contains(&size.0)).ok_or_else(invalid)?;
             retention.bytes.replace(size.0).is_some()
         } else {
-            let age = humantime::parse_duration(limit).ok().filter(|age| *age >= Duration::from_secs(1));
+            let age = parse_duration(limit).ok().filter(|age| *age >= Duration::from_secs(1));
             retention.age.replace(age.ok_or_else(invalid)?).is_some()
         };
         if is_repeated {

@@ -4,12 +4,14 @@ use super::{
     format::{self, Count},
     page_request::PageRequest,
 };
-use crate::monitoring::status::{Consumer, Diagnostics, Finding, Health, Page as StatusPage, Verdict};
+use crate::{
+    config::show_duration,
+    monitoring::status::{Consumer, Diagnostics, Finding, Health, Page as StatusPage, Verdict},
+};
 use askama::Template;
 use axum::response::Response;
 use corduroy_client::MoveView;
 use futures::future;
-use humantime::{FormattedDuration, format_duration};
 use serde::Deserialize;
 use std::{collections::BTreeMap, time::Duration};
 
@@ -95,7 +97,7 @@ struct Page {
     with_leader: usize,
     pending_moves: u32,
     /// The pending moves whose partitions have a leader, and how long each has taken.
-    moves: Vec<(MoveView, FormattedDuration)>,
+    moves: Vec<(MoveView, String)>,
     /// The largest number of unread records of any consumer. `None`: that of some consumer is unknown.
     lag: Option<Count>,
     /// Number of records that were ever appended. A script in the page computes the append rate from it.
@@ -201,9 +203,9 @@ fn slow_commit_seconds(node: &Node, diagnostics: &Diagnostics) -> Option<f64> {
     Some(p99("majority")? + p99("queue").unwrap_or(0.0) + p99("apply").unwrap_or(0.0))
 }
 
-fn with_duration(found: Move) -> (MoveView, FormattedDuration) {
+fn with_duration(found: Move) -> (MoveView, String) {
     let seconds = found.since_millis / 1_000;
-    (found.into(), format_duration(Duration::from_secs(seconds)))
+    (found.into(), show_duration(Duration::from_secs(seconds)))
 }
 
 fn topics(nodes: &[Node], partitions: Vec<Partition>) -> Vec<Topic> {

@@ -3,7 +3,7 @@
 use super::{access::Caller, convert, error_codes::Failure};
 use crate::{
     api::{entrance, shared::Shared},
-    config::NodeConfig,
+    config::{NodeConfig, show_duration},
     monitoring::{
         scrape,
         status::{backup_state, cluster_time, unix_micros},
@@ -90,7 +90,7 @@ impl AdminApi {
         let max = self.shared.config().security.max_validity;
         let Some(seconds) = valid_seconds.or(max.map(|max| max.as_secs())) else { return Ok(None) };
 
-        if let Some(max) = max.filter(|max| seconds > max.as_secs()).map(humantime::format_duration) {
+        if let Some(max) = max.filter(|max| seconds > max.as_secs()).map(show_duration) {
             return Err(self.invalid(format!("credentials can be valid for at most {max} (access.max_validity)")));
         }
         if seconds == 0 || seconds > MAX_VALIDITY {

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     Registry,
+    config::show_duration,
     engine::calls::CommandError,
     service::{Content, EffectError, EffectFunction},
     testing::{
@@ -373,7 +374,7 @@ impl Run<'_> {
     }
 
     async fn skip(&self, duration: Duration) {
-        lock(self.history).note("clients", &format!("wait for {}", humantime::format_duration(duration)));
+        lock(self.history).note("clients", &format!("wait for {}", show_duration(duration)));
         let end = lock(self.history).now() + duration;
         for _ in 0..MAX_JUMPS {
             // Leaders notice a jump of the clock within half of this pause.
