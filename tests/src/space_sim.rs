@@ -476,6 +476,18 @@ impl<'a> Run<'a> {
 
     async fn fill_disks(&mut self, nodes: NodeId, is_rest_taken: bool, restarts: bool) -> Result<(), String> {
         self.logs.create_topic(NewTopic::new("bulk", 1)).await.map_err(failed)?;
+
+        // Expired clicks may free a disk that was full. Then it is filled again.
+        for _ in 0..2 {
+            self.flood_small_disks(nodes, is_rest_taken, restarts).await;
+            if (1..=nodes).any(|node| self.is_full(node)) {
+                return Ok(());
+            }
+        }
+        Err(format!("a small disk fills up: none has{}", self.describe()))
+    }
+
+    async fn flood_small_disks(&mut self, nodes: NodeId, is_rest_taken: bool, restarts: bool) {
         // Room for the flood, and for the free space that appends need.
         let capacity = 2 * RETAINED.0 + FIXED + 2 * SEGMENT;
         (1..=nodes).for_each(|node| self.sim.set_disk_capacity(node, Some(capacity)));
@@ -493,15 +505,14 @@ impl<'a> Run<'a> {
             self.services.restart(1).await;
         }
         self.sim.sleep(3 * SECOND).await;
+    }
 
-        // Expired clicks may have made some room again, but not for the records that the node has refused.
+    /// Whether a node is short of space, or has no room for the records that it has refused.
+    fn is_full(&self, node: NodeId) -> bool {
         let bulk_bytes = |node| Some(self.logs.log(node)?.partition("bulk", 0).ok()?.log_bytes());
-        let missed = |node| (1..=3).filter_map(bulk_bytes).max().unwrap_or(0) - bulk_bytes(node).unwrap_or(0);
-        let lacks_room = |node| self.logs.log(node).is_some_and(|log| log.disk_space().free < missed(node));
-        ensure(
-            (1..=nodes).any(|node| !self.has_space(node) || lacks_room(node)),
-            format!("a small disk fills up: none has{}", self.describe()),
-        )
+        let missed = (1..=3).filter_map(bulk_bytes).max().unwrap_or(0) - bulk_bytes(node).unwrap_or(0);
+
+        !self.has_space(node) || self.logs.log(node).is_some_and(|log| log.disk_space().free < missed)
     }
 
     async fn free_disks(&self, remedy: Option<Retention>) -> Result<(), String> {
