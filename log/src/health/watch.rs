@@ -24,6 +24,8 @@ use std::{
 
 /// How often the task checks: a fraction of the time after which a write is overdue.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The most that one poll adds to the time of a write. If more has passed, this process did not run, which says nothing about its disk.
+const MAX_POLL_TIME: Duration = POLL_INTERVAL.saturating_mul(2);
 /// Idle (quiet) replicas are checked only once in this many polls.
 const POLLS_PER_QUIET_CHECK: usize = 5;
 /// How often the condition is sent again while something is wrong.
@@ -56,6 +58,8 @@ struct Watch {
     clock_sent: Instant,
     /// The leaderships of this node, as last sent to the peers.
     led: Leaderships,
+    /// When the disk was last polled, and the time of its unfinished write then.
+    last_disk_poll: (Instant, Duration),
 }
 
 /// Watches this node until it stops.
@@ -83,7 +87,7 @@ pub(crate) async fn watch(vitals: Arc<Vitals>, peers: Arc<Peers>, hosted: Arc<Ho
         }
 
         let timeouts = watch.vitals.timeouts();
-        let waited = watch.vitals.disk_busy_for().unwrap_or_default();
+        let waited = watch.poll_disk();
         if waited > timeouts.failed {
             watch.vitals.halt(Halt::DiskFailed(format!(
                 "the disk has not finished a write within {waited:.1?}; the limit is {:?}",
@@ -109,7 +113,18 @@ impl Watch {
             unhealthy: false,
             clock_sent: now,
             led: Leaderships::new(),
+            last_disk_poll: (now, Duration::ZERO),
         }
+    }
+
+    /// How long the unfinished write of the disk has taken, without the time in which this process was suspended.
+    fn poll_disk(&mut self) -> Duration {
+        let (polled_at, before) = self.last_disk_poll;
+        let busy_for = self.vitals.disk_busy_for().unwrap_or_default();
+
+        let waited = busy_for.min(before + polled_at.elapsed().min(MAX_POLL_TIME));
+        self.last_disk_poll = (Instant::now(), waited);
+        waited
     }
 
     /// Tells the peers if this node has begun or ceased to lead any of these partitions.
@@ -268,10 +283,11 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use crate::{
-        Log, NewTopic,
+        Halt, Log, NewRecord, NewTopic,
         testing::{Sim, SimCluster},
+        world,
     };
-    use std::time::Duration;
+    use std::{assert_matches, time::Duration};
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -312,5 +328,40 @@ mod tests {
             let time = time_without_leader(is_announced);
             assert!(time < 2 * SECOND, "{is_announced}: {time:?}");
         }
+    }
+
+    /// Suspends a node for a minute, during a sync that takes `sync`. Then it runs for `after`. Returns why it has halted.
+    fn halt_after_a_pause(sync: Duration, after: Duration) -> Option<Halt> {
+        let sim = Sim::seed(1);
+        sim.run(async {
+            let cluster = SimCluster::new(&sim, 1);
+            cluster.start().await;
+            cluster.create_topic(NewTopic::new("order", 1)).await.unwrap();
+            cluster.await_leader("order", 0).await;
+
+            sim.set_sync_delay(1, sync..=sync);
+            let mut append = cluster.on(1, async |log| log.append("order", vec![NewRecord::new("x")]).await);
+            assert!(world::timeout(SECOND / 2, &mut append).await.is_err(), "the append waits for its sync");
+            sim.set_sync_delay(1, Duration::ZERO..=Duration::ZERO);
+
+            cluster.pause(1);
+            sim.sleep(60 * SECOND).await;
+            cluster.resume(1);
+            sim.sleep(after).await;
+            sim.halted(1)
+        })
+    }
+
+    #[test]
+    fn pause_during_a_write_is_not_blamed_on_the_disk() {
+        // The sync ends during the pause, just after it, and shortly before the limit.
+        for sync in [1, 61, 69] {
+            assert_matches!(halt_after_a_pause(sync * SECOND, 30 * SECOND), None, "a sync of {sync} s");
+        }
+    }
+
+    #[test]
+    fn write_that_hangs_beyond_a_pause_halts_the_node() {
+        assert_matches!(halt_after_a_pause(1000 * SECOND, 10 * SECOND), Some(Halt::DiskFailed(_)));
     }
 }
