@@ -16,6 +16,8 @@ const RECONNECT_TIME: Duration = Duration::from_secs(1);
 /// ever fewer interruptions.
 const MIN_DETOUR: Duration = Duration::from_secs(2);
 const MAX_DETOUR: Duration = Duration::from_secs(32);
+/// An answer that is later than expected by this much counts as delayed. TCP needs twice as long to repeat a lost packet.
+const DELAY: Duration = Duration::from_millis(100);
 /// A direct route that has worked for this long does not flap.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// A peer whose pings take this long is slow: it is far away, or one of both nodes is overloaded.
@@ -81,6 +83,8 @@ pub(super) struct RouteState {
     answered_at: Option<Duration>,
     /// The longest of the recent round trips. It fades by a tenth with each answer.
     round_trip: Duration,
+    /// The longest round trip on `route` since the last probation of the direct route began.
+    slowest_in_probation: Duration,
     /// The connections to the peer, except that for pings, were ended during the present silence.
     is_given_up: bool,
     /// When the last silence ended.
@@ -134,6 +138,18 @@ impl RouteState {
         if self.answered_at.is_some() { route != self.route } else { route == Route::Direct }
     }
 
+    /// Records that the direct route has answered a first ping, while the detour works.
+    pub(super) fn begin_probation(&mut self) {
+        self.slowest_in_probation = Duration::ZERO;
+    }
+
+    /// Whether the direct route may replace the detour. Takes its first round trip, and the slowest one after that.
+    ///
+    /// A delay shows that the link loses packets, unless the detour had one too: a busy node answers late on all routes.
+    pub(super) fn passes_probation(&self, first: Duration, slowest: Duration) -> bool {
+        slowest < (2 * first).max(self.slowest_in_probation) + DELAY
+    }
+
     fn end_silence(&mut self, now: Duration) {
         if self.answered_at.is_some_and(|at| now >= at + SILENCE) {
             self.silence_ended_at = Some(now);
@@ -143,6 +159,7 @@ impl RouteState {
     pub(super) fn record_answer(&mut self, now: Duration, round_trip: Duration) {
         self.end_silence(now);
         self.round_trip = round_trip.max(self.round_trip * 9 / 10);
+        self.slowest_in_probation = self.slowest_in_probation.max(round_trip);
         self.answered_at = Some(now);
         self.is_given_up = false;
     }
@@ -256,6 +273,22 @@ mod tests {
 
         now += STABLE_AFTER;
         assert_eq!(take_detour(&mut state, &mut now), 2);
+    }
+
+    #[test]
+    fn delay_fails_a_probation_unless_the_detour_had_one_too() {
+        let mut state = RouteState::default();
+        state.choose(Route::Via(3), SECOND);
+        state.record_answer(2 * SECOND, SECOND);
+
+        state.begin_probation();
+        state.record_answer(3 * SECOND, SECOND / 100);
+        assert!(state.passes_probation(SECOND / 200, SECOND / 100));
+        assert!(state.passes_probation(SECOND / 2, SECOND / 2), "the link is slow, but steady");
+        assert!(!state.passes_probation(SECOND / 200, SECOND / 5), "a packet was lost");
+
+        state.record_answer(4 * SECOND, SECOND / 5);
+        assert!(state.passes_probation(SECOND / 200, SECOND / 5));
     }
 
     #[test]

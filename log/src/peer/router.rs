@@ -55,7 +55,7 @@ const PINGS_PER_LARGE_ONE: u64 = 5;
 static PADDING: [u8; 2000] = [0; 2000];
 /// Pings that the direct route must answer without a delay, before it replaces a detour that works.
 const PROBATION_PINGS: u32 = 5;
-/// Time limit for an attempt at a route, and for the handshake of a tunnel.
+/// Time limit for an answer on a new route, and for the handshake of a tunnel.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// An attempt at a route that is not preferred begins this much later.
 const HEAD_START: Duration = Duration::from_millis(100);
@@ -422,23 +422,24 @@ struct Answer {
 }
 
 impl Probe {
+    /// Connects on a route, and waits for the answer to a first ping.
+    async fn open(router: &Router, to: &NodeAddress, route: Route) -> Option<(Probe, Answer)> {
+        let open = async {
+            let connection = router.dial(to, route, Purpose::Consensus).await.ok()?;
+            let mut probe = Probe { connection, pings: VecDeque::new(), sent: 0 };
+            probe.ping();
+            let answer = probe.answer(to.id).await?;
+            Some((probe, answer))
+        };
+        world::timeout(ATTEMPT_TIMEOUT, open).await.ok()?
+    }
+
     fn ping(&mut self) {
         let ping = Body::Ping(Ping { padding: padding(self.sent.is_multiple_of(PINGS_PER_LARGE_ONE)) });
         if self.pings.len() < MAX_PINGS && self.connection.outgoing.try_send(handshake_packet(ping)).is_ok() {
             self.pings.push_back(Instant::now());
             self.sent += 1;
         }
-    }
-
-    /// Tests the direct route with several pings before it replaces a working detour. `None`: an answer took much longer than
-    /// `usual`, as it does after a lost packet.
-    async fn pass_probation(&mut self, to: NodeId, usual: Duration) -> Option<()> {
-        for _ in 0..PROBATION_PINGS {
-            world::sleep(PING_INTERVAL).await;
-            self.ping();
-            world::timeout(2 * usual + PING_INTERVAL / 2, self.answer(to)).await.ok()??;
-        }
-        Some(())
     }
 
     /// Waits for the next answer. `None`: the connection is lost, or another node than `from` has answered.
@@ -455,6 +456,24 @@ impl Probe {
     }
 }
 
+/// Why a new connection for pings is opened.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Goal {
+    /// To replace a silent route with this one.
+    Failover(Route),
+    /// To replace a detour that works with the direct route.
+    Failback,
+}
+
+impl Goal {
+    fn route(self) -> Route {
+        match self {
+            Goal::Failover(route) => route,
+            Goal::Failback => Route::Direct,
+        }
+    }
+}
+
 /// An attempt at a route. `None`: it has failed.
 type Attempt = BoxFuture<'static, Option<(Probe, Answer)>>;
 
@@ -464,7 +483,7 @@ struct Watcher {
     to: NodeAddress,
     /// The connection for pings on the current route.
     probe: Option<Probe>,
-    attempts: BTreeMap<Route, Attempt>,
+    attempts: BTreeMap<Goal, Attempt>,
 }
 
 impl Watcher {
@@ -499,47 +518,68 @@ impl Watcher {
 
     /// Tries the direct route and more detours, if they are needed. Earlier attempts go on: on a broken link they take seconds to fail.
     fn start_attempts(&mut self) {
-        let relays = match self.search() {
+        let goals = match self.search() {
             Search::None => return,
-            Search::Direct => Vec::new(),
-            Search::All => self.router.relays_to(self.to.id),
+            Search::Direct => vec![Goal::Failback],
+            Search::All => {
+                let detours = self.router.relays_to(self.to.id).into_iter().map(Route::Via).map(Goal::Failover);
+                let untried = detours.filter(|goal| !self.attempts.contains_key(goal));
+                Vec::from_iter([Goal::Failover(Route::Direct)].into_iter().chain(untried.take(DETOURS_AT_ONCE)))
+            }
         };
 
-        let untried = relays.into_iter().map(Route::Via).filter(|route| !self.attempts.contains_key(route));
-        for route in Vec::from_iter([Route::Direct].into_iter().chain(untried.take(DETOURS_AT_ONCE))) {
-            if !self.attempts.contains_key(&route) {
-                self.attempts.insert(route, self.attempt(route));
+        for goal in goals {
+            if !self.attempts.contains_key(&goal) {
+                let attempt = match goal {
+                    Goal::Failover(route) => self.fail_over(route),
+                    Goal::Failback => self.fail_back(),
+                };
+                self.attempts.insert(goal, attempt);
             }
         }
     }
 
-    fn attempt(&self, route: Route) -> Attempt {
+    fn fail_over(&self, route: Route) -> Attempt {
         let router = self.router.clone();
         let to = self.to.clone();
         let is_preferred = self.with_peer(|peer, _| peer.state.prefers(route)).unwrap_or(false);
-        let is_return = self.search() == Search::Direct;
 
-        let attempt = async move {
+        Box::pin(async move {
             if !is_preferred {
                 world::sleep(HEAD_START).await;
             }
 
-            let connection = router.dial(&to, route, Purpose::Consensus).await.ok()?;
-            let mut probe = Probe { connection, pings: VecDeque::new(), sent: 0 };
-            probe.ping();
-            let answer = probe.answer(to.id).await?;
-
-            if is_return {
-                probe.pass_probation(to.id, answer.round_trip).await?;
-            }
+            let (probe, answer) = Probe::open(&router, &to, route).await?;
             world::sleep(GRACE + answer.round_trip).await;
             Some((probe, answer))
-        };
-        world::timeout(ATTEMPT_TIMEOUT, attempt).map(|ended| ended.ok().flatten()).boxed()
+        })
+    }
+
+    /// Puts the direct route on probation: it must answer several pings without a delay.
+    fn fail_back(&self) -> Attempt {
+        let router = self.router.clone();
+        let to = self.to.clone();
+
+        Box::pin(async move {
+            let (mut probe, first) = Probe::open(&router, &to, Route::Direct).await?;
+            router.peers().get_mut(&to.id)?.state.begin_probation();
+
+            let mut slowest = Duration::ZERO;
+            for _ in 0..PROBATION_PINGS {
+                world::sleep(PING_INTERVAL).await;
+                probe.ping();
+                let answer = world::timeout(ATTEMPT_TIMEOUT, probe.answer(to.id)).await.ok()??;
+                slowest = slowest.max(answer.round_trip);
+            }
+
+            // If the peer was paused, the late answers on the detour are still under way.
+            world::sleep(GRACE + first.round_trip).await;
+            let has_passed = router.peers().get(&to.id)?.state.passes_probation(first.round_trip, slowest);
+            has_passed.then_some((probe, first))
+        })
     }
 
     fn record_answer(&mut self, answer: Answer) {
-        let was_searching = self.search();
         self.router.telemetry.timer(&PEER_ROUND_TRIP_SECONDS, &self.to.id.to_string()).record(answer.round_trip);
         self.with_peer(|peer, now| {
             peer.state.record_answer(now, answer.round_trip);
@@ -547,12 +587,13 @@ impl Watcher {
             peer.last_answer_at = now;
         });
 
-        let may_return = self.search() == Search::Direct && was_searching != Search::All;
-        self.attempts.retain(|route, _| may_return && *route == Route::Direct);
+        // A failback outlasts the silences of the detour: between busy nodes, they are frequent.
+        self.attempts.retain(|goal, _| *goal == Goal::Failback);
     }
 
     fn record_loss(&mut self) {
         self.probe = None;
+        self.attempts.remove(&Goal::Failback);
         self.with_peer(|peer, now| {
             if peer.state.record_loss(now) {
                 peer.connections = Lifetime::default();
@@ -592,12 +633,12 @@ async fn next_answer(probe: Option<&mut Probe>, from: NodeId) -> Option<Answer> 
 }
 
 /// Waits until an attempt succeeds. Removes those that have ended.
-fn next_success(attempts: &mut BTreeMap<Route, Attempt>) -> impl Future<Output = (Route, Probe, Answer)> + Send {
+fn next_success(attempts: &mut BTreeMap<Goal, Attempt>) -> impl Future<Output = (Route, Probe, Answer)> + Send {
     poll_fn(|cx| {
         let mut success = None;
-        attempts.retain(|route, attempt| {
+        attempts.retain(|goal, attempt| {
             let Poll::Ready(ended) = attempt.poll_unpin(cx) else { return true };
-            success = success.take().or(ended.map(|(probe, answer)| (*route, probe, answer)));
+            success = success.take().or(ended.map(|(probe, answer)| (goal.route(), probe, answer)));
             false
         });
         success.map_or(Poll::Pending, Poll::Ready)

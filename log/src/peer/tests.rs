@@ -4,8 +4,8 @@ use crate::{
     testing::{Sim, SimCluster, SimLink, rounds},
     world::{self, Instant},
 };
-use futures::future::join_all;
-use std::{assert_matches, time::Duration};
+use futures::future::{join_all, select};
+use std::{assert_matches, pin::pin, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);
 const TOPIC: &str = "order";
@@ -192,6 +192,60 @@ fn detour_moves_when_the_node_in_between_fails() {
             assert!(cluster.log(1).unwrap().peers().is_connected(2), "fault {seed}");
         });
     }
+}
+
+/// Takes a detour from node 1 to node 2, and heals the link while `slow_down` is repeated. Both nodes must be back on it within 30 s.
+fn assert_detour_ends(slow_down: impl AsyncFn(&Sim, &SimCluster)) {
+    for seed in 1..=rounds(1, 20) {
+        with_cluster(seed.into(), 3, async |sim, cluster| {
+            sim.cut(1, 2);
+            sim.sleep(2 * SECOND).await;
+
+            let heal = async {
+                sim.sleep(3 * SECOND).await;
+                assert_eq!([1, 2].map(|node| detours(cluster, node)), [[(2, 3)], [(1, 3)]], "seed {seed}");
+                sim.heal(1, 2);
+
+                let healed_at = sim.elapsed();
+                while [1, 2].into_iter().any(|node| !detours(cluster, node).is_empty()) {
+                    assert!(sim.elapsed() - healed_at < 30 * SECOND, "seed {seed}: the detour has not ended");
+                    sim.sleep(ms(100)).await;
+                }
+            };
+            let slowness = async {
+                loop {
+                    slow_down(sim, cluster).await;
+                    sim.sleep(SECOND / 2).await;
+                }
+            };
+            select(pin!(heal), pin!(slowness)).await;
+        });
+    }
+}
+
+#[test]
+fn detour_ends_although_round_trips_are_long() {
+    let link = SimLink { latency: Some(ms(300)..=ms(303)), ..SimLink::default() };
+    assert_detour_ends(async |sim, _| set_links(sim, &[(1, 2), (1, 3), (2, 3)], &link));
+}
+
+#[test]
+fn detour_ends_although_it_is_often_silent() {
+    assert_detour_ends(async |sim, cluster| {
+        cluster.pause(2);
+        sim.sleep(ms(510)).await;
+        cluster.resume(2);
+    });
+}
+
+/// A node that waits for a processor delays its answers on all routes alike.
+#[test]
+fn detour_ends_although_a_node_answers_unevenly() {
+    assert_detour_ends(async |sim, cluster| {
+        cluster.pause(2);
+        sim.sleep(ms(330)).await;
+        cluster.resume(2);
+    });
 }
 
 #[test]
