@@ -1,4 +1,4 @@
-"""Tests of the Kafka port with confluent-kafka, kafka-python, aiokafka, kcat and KafkaJS: clients.py CORDUROY plain|secure|faults|outage"""
+"""Tests of the Kafka port with confluent-kafka, kafka-python, aiokafka, kcat and KafkaJS: clients.py CORDUROY plain|secure|faults|outage|kafkajs"""
 import asyncio
 import collections
 import itertools
@@ -109,8 +109,9 @@ def round_trips(settings):
         list(results)
 
 
-def with_kafkajs(settings):
-    run("node", KAFKAJS, input=json.dumps(settings))
+def settings_of(name, servers):
+    own = dict(line.split("=", 1) for line in corduroy(f"access kafka {name}.cred").splitlines())
+    return {**own, "bootstrap.servers": servers, "log_level": 0}
 
 
 def refusal(action):
@@ -257,7 +258,7 @@ def plain():
         assert not [name for name in admin.list_topics().topics if name.startswith("_")]
 
         with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda check: check(settings), [with_kafkajs, topic_settings, timestamps, group_tools]))
+            list(pool.map(lambda check: check(settings), [topic_settings, timestamps, group_tools]))
 
 
 def refuses_token(server, settings):
@@ -269,17 +270,9 @@ def refuses_token(server, settings):
 def secure():
     with up(PROGRAM, "--secure") as servers:
         corduroy("access new app --allow read:with_*,write:with_*,read:Lines,write:Lines --output app.cred")
-        corduroy("access new tool --allow admin --output tool.cred")
 
-        def settings_of(name):
-            own = dict(line.split("=", 1) for line in corduroy(f"access kafka {name}.cred").splitlines())
-            return {**own, "bootstrap.servers": servers, "log_level": 0}
-
-        settings = settings_of("app")
-        with ThreadPoolExecutor() as pool:
-            kafkajs = pool.submit(with_kafkajs, settings_of("tool"))
-            round_trips(settings)
-            kafkajs.result()
+        settings = settings_of("app", servers)
+        round_trips(settings)
         change = ConfigEntry("retention.ms", "1", incremental_operation=AlterConfigOpType.SET)
         resource = ConfigResource("topic", "Lines", incremental_configs=[change])
         admin = AdminClient(settings)
@@ -440,6 +433,14 @@ def outage():
             assert sorted(read) == list(itertools.product(range(3), range(2))), read
 
 
+def kafkajs():
+    with up(PROGRAM) as servers:
+        run("node", KAFKAJS, input=json.dumps({"bootstrap.servers": servers}))
+    with up(PROGRAM, "--secure") as servers:
+        corduroy("access new tool --allow admin --output tool.cred")
+        run("node", KAFKAJS, input=json.dumps(settings_of("tool", servers)))
+
+
 signal.signal(signal.SIGTERM, signal.default_int_handler)
-{"plain": plain, "secure": secure, "faults": faults, "outage": outage}[sys.argv[2]]()
+{"plain": plain, "secure": secure, "faults": faults, "outage": outage, "kafkajs": kafkajs}[sys.argv[2]]()
 print(f"{sys.argv[2]}: passed")

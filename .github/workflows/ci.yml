@@ -29,6 +29,8 @@ jobs:
       - uses: actions/setup-node@v6
         with:
           node-version: 26
+      # The gate installs an S3 server and its other tools with it.
+      - uses: mamba-org/setup-micromamba@v2
       # As root, because some tests mount file systems. Git only trusts a repository of its own user.
       - run: |
           sudo chown --recursive root .
