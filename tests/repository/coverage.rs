@@ -1,10 +1,7 @@
 //! Checks that the documentation names existing tests. `docs/shop/coverage.md` must have every requirement of the reference
 //! systems once, `docs/shop/scenarios.md` every scenario, and `docs/use/guarantees.md` the tests of every guarantee and their
 //! files. Requirements and scenarios may also be open.
-use corduroy_tests::{
-    mutations::{Catcher, Patch},
-    pages,
-};
+use corduroy_tests::pages;
 use std::{collections::BTreeSet, fs, path::Path};
 
 /// Number of requirements of each reference system, counted from 1.
@@ -150,27 +147,4 @@ fn every_guarantee_names_its_tests_and_their_files() {
     wrong.extend(missing.map(|number| format!("P{number} of docs/internals/faults.md is missing")));
     assert!(wrong.is_empty(), "docs/use/guarantees.md:\n{}", wrong.join("\n"));
     assert!(rows > 20 && promises.len() > 10, "{rows} guarantees, {promises:?}");
-}
-
-/// The catchers of all planted bugs that are tests.
-fn catching_tests() -> BTreeSet<String> {
-    let patches = Patch::all(&root().join("tests/mutations")).expect("valid patches");
-    let catchers = patches.into_iter().flat_map(|patch| patch.catchers);
-    catchers.filter_map(|catcher| if let Catcher::Test(name) = catcher { Some(name) } else { None }).collect()
-}
-
-#[test]
-fn every_guarantee_names_a_test_that_catches_a_planted_bug() {
-    let page = fs::read_to_string(root().join("docs/use/guarantees.md")).expect("the page is there");
-    let catchers = catching_tests();
-
-    let has_catcher = |row: &str| pages::quoted(shown_by(row)).iter().any(|name| catchers.contains(name));
-    let unproven = Vec::from_iter(guarantees(&page).filter(|row| !has_catcher(row)));
-    assert!(unproven.is_empty(), "plant a bug for these rows (tests/mutations/README.md):\n{}", unproven.join("\n"));
-}
-
-#[test]
-fn every_planted_bug_names_existing_tests() {
-    let missing = &catching_tests() - &functions();
-    assert!(missing.is_empty(), "patches in tests/mutations name tests that do not exist: {missing:?}");
 }

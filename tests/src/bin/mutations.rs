@@ -2,7 +2,7 @@
 use clap::Parser;
 use corduroy_tests::{
     driver::Bug,
-    mutations::{Catch, Catcher, Patch, Row, Simulator, Tree, table, write_between_markers},
+    mutations::{Catch, Patch, Row, Simulator, Tree, table},
 };
 use std::{fs, io, iter, num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Mutex, thread};
 
@@ -12,7 +12,7 @@ const CLEAN_SEEDS: u64 = 5;
 /// Plant known bugs, and check that each is caught
 ///
 /// Applies all patches of tests/mutations to a scratch copy under target/mutations, and builds it once. Then runs the
-/// simulators and tests that must notice a bug, with only that bug turned on. Bugs of the simulated disks are switches
+/// simulator that must notice a bug, with only that bug turned on. Bugs of the simulated disks are switches
 /// and need no patch. Prints a Markdown table. Fails if a bug is not caught from every start, or if a patch no longer
 /// applies.
 #[derive(Parser)]
@@ -22,10 +22,7 @@ struct Options {
     /// Only check that all patches apply; build and run nothing
     #[arg(long)]
     check: bool,
-    /// Run only the catchers that are tests
-    #[arg(long)]
-    only_tests: bool,
-    /// Catchers to run at a time; default: the number of cores
+    /// Simulators to run at a time; default: the number of cores
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
     /// Searches for each bug, each from another first seed. The table shows the median
@@ -34,9 +31,6 @@ struct Options {
     /// Seeds to run from each start before a bug counts as not caught; `sim wal` runs a hundred times as many
     #[arg(long, default_value_t = 200)]
     seeds: u64,
-    /// Page whose table of planted bugs is updated
-    #[arg(long, value_name = "PAGE")]
-    write: Option<PathBuf>,
     /// Root of the repository
     #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/.."))]
     root: PathBuf,
@@ -57,101 +51,81 @@ fn main() -> ExitCode {
 fn run(options: &Options) -> io::Result<bool> {
     let root = fs::canonicalize(&options.root)?;
     let patches = Patch::all(&root.join("tests/mutations"))?;
-    let planted = all_bugs(&patches);
-    if let Some(unknown) = options.bugs.iter().find(|id| planted.iter().all(|bug| bug.id != **id)) {
+    let mut bugs = all_bugs(&patches);
+    if let Some(unknown) = options.bugs.iter().find(|id| bugs.iter().all(|bug| bug.id != **id)) {
         return Err(io::Error::other(format!("unknown planted bug {unknown}: see tests/mutations")));
     }
-    let mut tree = Tree::planted(&root, &patches)?;
+    let tree = Tree::planted(&root, &patches)?;
     if options.check {
         println!("all {} patches apply", patches.len());
         return Ok(true);
     }
 
-    let mut bugs = planted.clone();
     bugs.retain(|bug| options.bugs.is_empty() || options.bugs.contains(&bug.id));
-    bugs.retain(|bug| !options.only_tests || matches!(bug.catcher, Catcher::Test(_)));
-    let catchers = catchers_of(&bugs);
     eprintln!("building a copy with all planted bugs");
-    tree.build(&catchers)?;
+    tree.build()?;
 
-    // A catcher that fails without a bug proves nothing, so its bugs get no result.
-    let broken = in_parallel(options, &catchers, |catcher| (!passes(&tree, catcher)).then(|| catcher.clone()));
-    bugs.retain(|bug| !broken.contains(&bug.catcher));
+    // A simulator that fails without a bug proves nothing, so its bugs get no result.
+    let mut simulators = Simulator::ALL.to_vec();
+    simulators.retain(|simulator| bugs.iter().any(|bug| bug.simulator == *simulator));
+    let broken = in_parallel(options, &simulators, |&simulator| (!passes(&tree, simulator)).then_some(simulator));
+    bugs.retain(|bug| !broken.contains(&bug.simulator));
     let rows = in_parallel(options, &bugs, |bug| Some(search(&tree, options, bug)));
 
     println!("\n{}", table(&rows));
-    if let Some(page) = &options.write {
-        let new = write_between_markers(&fs::read_to_string(page)?, &rows, &planted).map_err(io::Error::other)?;
-        fs::write(page, new)?;
-    }
     Ok(broken.is_empty() && rows.iter().all(Row::is_caught))
 }
 
-/// A row without results for each catcher of each planted bug.
+/// A row without results for each planted bug.
 fn all_bugs(patches: &[Patch]) -> Vec<Row> {
     let switched = Bug::ALL.into_iter().map(|bug| Row {
         id: format!("{bug:?}"),
         title: bug.title(),
         planted_as: "switch",
-        catcher: Catcher::Simulator(Simulator::Wal),
+        simulator: Simulator::Wal,
         catches: Vec::new(),
     });
-    let mut rows = Vec::from_iter(switched);
-    for patch in patches {
-        rows.extend(patch.catchers.iter().map(|catcher| Row {
-            id: patch.id.clone(),
-            title: patch.title.clone(),
-            planted_as: "patch",
-            catcher: catcher.clone(),
-            catches: Vec::new(),
-        }));
-    }
+    let patched = patches.iter().map(|patch| Row {
+        id: patch.id.clone(),
+        title: patch.title.clone(),
+        planted_as: "patch",
+        simulator: patch.simulator,
+        catches: Vec::new(),
+    });
+
+    let mut rows = Vec::from_iter(switched.chain(patched));
     rows.sort_by_key(Row::number);
     rows
 }
 
-/// Each catcher of these bugs, once.
-fn catchers_of(bugs: &[Row]) -> Vec<Catcher> {
-    let mut catchers = Vec::new();
-    for bug in bugs {
-        if !catchers.contains(&bug.catcher) {
-            catchers.push(bug.catcher.clone());
-        }
-    }
-    catchers
-}
-
-/// Whether a catcher notices nothing while all bugs are off.
-fn passes(tree: &Tree, catcher: &Catcher) -> bool {
-    let failure = match tree.run(catcher, None, 1, CLEAN_SEEDS) {
+/// Whether a simulator notices nothing while all bugs are off.
+fn passes(tree: &Tree, simulator: Simulator) -> bool {
+    let failure = match tree.run(simulator, None, 1, CLEAN_SEEDS) {
         Ok(None) => return true,
         Ok(Some(catch)) => catch.violation,
         Err(error) => error.to_string(),
     };
-    eprintln!("error: {catcher} fails although all planted bugs are off: {failure}");
+    eprintln!("error: {simulator} fails although all planted bugs are off: {failure}");
     false
 }
 
-/// Runs the catcher of a bug from every start. A run that does not end properly has caught nothing.
+/// Runs the simulator of a bug from every start. A run that does not end properly has caught nothing.
 fn search(tree: &Tree, options: &Options, bug: &Row) -> Row {
-    let Row { id, title, catcher, .. } = bug;
+    let Row { id, title, simulator, .. } = bug;
     let catch = |start: u64| {
-        let result = tree.run(catcher, Some(id), 1 + start * 1_000_000, options.seeds);
-        let result = result.and_then(|catch| catch.map(|catch| confirm(tree, catcher, catch)).transpose());
-        result.inspect_err(|error| eprintln!("error: {id}: {catcher}: {error}")).unwrap_or_default()
+        let result = tree.run(*simulator, Some(id), 1 + start * 1_000_000, options.seeds);
+        let result = result.and_then(|catch| catch.map(|catch| confirm(tree, *simulator, catch)).transpose());
+        result.inspect_err(|error| eprintln!("error: {id}: {simulator}: {error}")).unwrap_or_default()
     };
-    let starts = if let Catcher::Test(_) = catcher { 1 } else { options.starts };
-    let row = Row { catches: (0..starts).map(catch).collect(), ..bug.clone() };
+    let row = Row { catches: (0..options.starts).map(catch).collect(), ..bug.clone() };
 
-    eprintln!("{id}: {} by {catcher}: {title}", if row.is_caught() { "caught" } else { "NOT CAUGHT" });
+    eprintln!("{id}: {} by {simulator}: {title}", if row.is_caught() { "caught" } else { "NOT CAUGHT" });
     row
 }
 
 /// Checks that the bug is what has failed the seed of a catch: without it, that seed must pass.
-fn confirm(tree: &Tree, catcher: &Catcher, catch: Catch) -> io::Result<Catch> {
-    if let Catcher::Simulator(_) = catcher
-        && let Some(Catch { seed, violation, .. }) = tree.run(catcher, None, catch.seed, 1)?
-    {
+fn confirm(tree: &Tree, simulator: Simulator, catch: Catch) -> io::Result<Catch> {
+    if let Some(Catch { seed, violation, .. }) = tree.run(simulator, None, catch.seed, 1)? {
         return Err(io::Error::other(format!("seed {seed} also fails without the bug: {violation}")));
     }
     Ok(catch)

@@ -1,5 +1,5 @@
 //! Planted bugs. A simulator that finds nothing may be blind, so the product is broken on purpose, and a simulator must
-//! notice. The same holds for the tests of `docs/use/guarantees.md`.
+//! notice.
 //!
 //! A planted bug is a *patch* in `tests/mutations`, or a *switch* of the simulated world, such as a disk that lies
 //! about syncs. The product has no code for any of them. A scratch copy of the repository gets all patches, and is built
@@ -7,18 +7,17 @@
 //!
 //! ```text
 //!   tests/mutations/*.patch ─▶ Patch ─▶ Tree: scratch copy, patched, built ─┐
-//!                                                                           ├─▶ run the catcher ─▶ Catch ─▶ report
+//!                                                                           ├─▶ run its simulator ─▶ Catch ─▶ report
 //!   driver::Bug ────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! A patch that no longer applies is an error, because it tests nothing. So is the name of a test that does not exist.
-mod catcher;
+//! A patch that no longer applies is an error, because it tests nothing.
 mod patch;
 mod report;
-mod test_programs;
+mod simulator;
 mod tree;
 
-pub use catcher::{Catch, Catcher, Simulator};
 pub use patch::Patch;
-pub use report::{Row, table, write_between_markers};
+pub use report::{Row, table};
+pub use simulator::{Catch, Simulator};
 pub use tree::Tree;

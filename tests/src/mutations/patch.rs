@@ -1,5 +1,5 @@
 //! Parses patch files.
-use super::Catcher;
+use super::Simulator;
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -17,8 +17,8 @@ use std::{
 /// @@ -276,6 +276,9 @@
 /// +        if header.crc == 0 && std::env::var_os("M11").is_some() {
 /// ```
-/// Each catcher has a line of its own, and a test is named as `# Caught by: test NAME`. A patch that changes a dependency
-/// names it, as in `# Package: quorum-set`. Paths that begin with that name are files of the dependency.
+/// A patch that changes a dependency names it, as in `# Package: quorum-set`. Paths that begin with that name are files of the
+/// dependency.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Patch {
     /// Path of the patch file.
@@ -27,8 +27,8 @@ pub struct Patch {
     pub id: String,
     /// The defect.
     pub title: String,
-    /// The simulators and tests that must each notice. At least one.
-    pub catchers: Vec<Catcher>,
+    /// The simulator that must notice the bug.
+    pub simulator: Simulator,
     /// The dependency that the patch changes, if any.
     pub package: Option<String>,
 }
@@ -56,40 +56,31 @@ impl Patch {
         let mut comments = text.lines().map_while(|line| line.strip_prefix("# "));
         let first = comments.next().ok_or("the first line must be `# Mnn: what is wrong`")?;
         let (id, title) = first.split_once(": ").ok_or("the first line must be `# Mnn: what is wrong`")?;
-        let mut catchers = Vec::new();
-        let mut package = None;
-        for line in comments {
-            match line.split_once(": ") {
-                Some(("Caught by", name)) => catchers.push(Catcher::named(name)?),
-                Some(("Package", name)) => package = Some(name.to_owned()),
-                _ => {}
-            }
-        }
-        if catchers.is_empty() {
-            return Err("no line such as `# Caught by: sim wal`".into());
-        }
+        let fields = Vec::from_iter(comments.filter_map(|line| line.split_once(": ")));
+        let field = |wanted: &str| fields.iter().find(|(name, _)| *name == wanted).map(|(_, value)| *value);
+
+        let name = field("Caught by").ok_or("no line such as `# Caught by: sim wal`")?;
+        let simulator = Simulator::named(name).ok_or_else(|| format!("unknown simulator `{name}`"))?;
+        let package = field("Package").map(str::to_owned);
         if !text.contains(&format!("var_os(\"{id}\")")) {
             return Err(format!("the bug is always on: make it depend on `std::env::var_os(\"{id}\")`"));
         }
-        Ok(Patch { path, id: id.into(), title: title.into(), catchers, package })
+        Ok(Patch { path, id: id.into(), title: title.into(), simulator, package })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Simulator, *};
+    use super::*;
 
     const M06: &str = "# M06: cut anywhere\n# Caught by: sim wal\n+++ b/x\n+if std::env::var_os(\"M06\").is_none() {\n";
 
     #[test]
-    fn patch_header_has_bug_and_catchers() {
+    fn patch_header_has_bug_and_simulator() {
         let text = format!("{M06}# Package: none of these\n");
         let patch = Patch::parse("m06.patch".into(), &text).expect("a complete header");
         assert_eq!((patch.id.as_str(), patch.title.as_str()), ("M06", "cut anywhere"));
-        assert_eq!((patch.catchers, patch.package), (vec![Catcher::Simulator(Simulator::Wal)], None));
-        let text = M06.replace("sim wal", "sim wal\n# Caught by: test install");
-        let patch = Patch::parse("m06.patch".into(), &text).expect("a complete header");
-        assert_eq!(patch.catchers, [Catcher::Simulator(Simulator::Wal), Catcher::Test("install".into())]);
+        assert_eq!((patch.simulator, patch.package), (Simulator::Wal, None));
     }
 
     #[test]

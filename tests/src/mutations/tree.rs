@@ -1,8 +1,5 @@
 //! The scratch copy of the repository with all planted bugs. The repository itself is never changed.
-use super::{
-    Catch, Catcher, Patch, Simulator,
-    test_programs::{Test, parse_result},
-};
+use super::{Catch, Patch, Simulator};
 use crate::driver::Bug;
 use std::{
     fs, io,
@@ -12,8 +9,6 @@ use std::{
 
 /// Folder of the copied repository. Patched dependencies are beside it.
 const REPOSITORY: &str = "repository";
-/// Arguments of cargo that select the tests of all packages. Their build includes the simulators.
-const TESTS: [&str; 5] = ["test", "--workspace", "--lib", "--test", "integration"];
 
 /// A copy of the repository under `target/mutations`, with all patches, so that it is built only once. Each bug is off
 /// unless the environment has a variable with its number.
@@ -22,10 +17,6 @@ pub struct Tree {
     copy: PathBuf,
     /// The build directory, which is kept for the next time.
     build: PathBuf,
-    /// The folder that gets the output of each test.
-    outputs: PathBuf,
-    /// The tests that were built.
-    tests: Vec<Test>,
 }
 
 impl Tree {
@@ -56,75 +47,43 @@ impl Tree {
             apply(&fresh.join(REPOSITORY), patch.package.as_ref().map(|package| format!("--exclude={package}/*")))?;
         }
         mirror(&fresh, &tree)?;
-        Ok(Tree {
-            copy: tree.join(REPOSITORY),
-            build: home.join("target"),
-            outputs: home.join("outputs"),
-            tests: Vec::new(),
-        })
+        Ok(Tree { copy: tree.join(REPOSITORY), build: home.join("target") })
     }
 
-    fn cargo(&self) -> Command {
+    /// Builds the simulators.
+    ///
+    /// # Errors
+    /// If the build fails.
+    pub fn build(&self) -> io::Result<()> {
         let mut cargo = Command::new(env!("CARGO"));
-        cargo.arg("--offline").current_dir(&self.copy).env("CARGO_TARGET_DIR", &self.build);
-        cargo
+        cargo.args(["--offline", "build", "--bin", "sim"]).current_dir(&self.copy).env("CARGO_TARGET_DIR", &self.build);
+        run(&mut cargo).map(drop)
     }
 
-    /// Builds these catchers.
+    /// Runs a simulator with a bug, or with none, until it notices a violation. It runs up to `seeds` seeds from `from` on, one
+    /// after the other; `sim wal`, whose seeds are short, a hundred times as many.
     ///
     /// # Errors
-    /// If the build fails, or a name does not match exactly one test.
-    pub fn build(&mut self, catchers: &[Catcher]) -> io::Result<()> {
-        if catchers.iter().all(|catcher| matches!(catcher, Catcher::Simulator(_))) {
-            return run(self.cargo().args(["build", "--bin", "sim"])).map(drop);
-        }
+    /// If the simulator was not built, or does not run to its end.
+    pub fn run(&self, simulator: Simulator, bug: Option<&str>, from: u64, seeds: u64) -> io::Result<Option<Catch>> {
+        let seeds = if simulator == Simulator::Wal { 100 * seeds } else { seeds };
+        let mut program = Command::new(self.build.join("debug/sim"));
+        // The other cores run other bugs.
+        program.args(simulator.arguments()).arg("--jobs=1");
+        program.arg(format!("--from={from}")).arg(format!("--seeds={seeds}"));
 
-        let built = run(self.cargo().args(TESTS).args(["--no-run", "--message-format=json-render-diagnostics"]))?;
-        self.tests = Test::all(&built.stdout)?;
-        for catcher in catchers {
-            if let Catcher::Test(name) = catcher {
-                Test::find(&self.tests, name)?;
+        if let Some(bug) = bug {
+            if Bug::ALL.iter().any(|switch| format!("{switch:?}") == bug) {
+                program.args(["--bug", bug]);
+            } else {
+                program.env(bug, "1");
             }
         }
-        fs::create_dir_all(&self.outputs)
-    }
 
-    /// Runs a catcher with a bug, or with none, until it notices a violation. A simulator runs up to `seeds` seeds from
-    /// `from` on, one after the other; `sim wal`, whose seeds are short, a hundred times as many.
-    ///
-    /// # Errors
-    /// If the catcher was not built, or does not run to its end.
-    pub fn run(&self, catcher: &Catcher, bug: Option<&str>, from: u64, seeds: u64) -> io::Result<Option<Catch>> {
-        let catch = match catcher {
-            Catcher::Test(name) => {
-                let output = output_with(bug, &mut Test::find(&self.tests, name)?.command(&self.copy))?;
-                fs::write(self.outputs.join(format!("{}-{name}.txt", bug.unwrap_or("clean"))), &output)?;
-                parse_result(&output)
-            }
-            Catcher::Simulator(simulator) => {
-                let seeds = if *simulator == Simulator::Wal { 100 * seeds } else { seeds };
-                let mut program = Command::new(self.build.join("debug/sim"));
-                // The other cores run other bugs.
-                program.args(simulator.arguments()).arg("--jobs=1");
-                program.arg(format!("--from={from}")).arg(format!("--seeds={seeds}"));
-                Catch::parse(&output_with(bug, &mut program)?)
-            }
-        };
-        catch.map_err(io::Error::other)
+        // The last line has the result, so the exit code does not matter.
+        let output = program.stdin(Stdio::null()).stderr(Stdio::null()).output()?;
+        Catch::parse(&String::from_utf8_lossy(&output.stdout)).map_err(io::Error::other)
     }
-}
-
-/// Runs a command with a bug, and returns its standard output. Its exit code does not matter.
-fn output_with(bug: Option<&str>, command: &mut Command) -> io::Result<String> {
-    if let Some(bug) = bug {
-        if Bug::ALL.iter().any(|switch| format!("{switch:?}") == bug) {
-            command.args(["--bug", bug]);
-        } else {
-            command.env(bug, "1");
-        }
-    }
-    let output = command.stdin(Stdio::null()).stderr(Stdio::null()).output()?;
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn copy_repository(root: &Path, to: &Path) -> io::Result<()> {
@@ -208,8 +167,7 @@ mod tests {
         write("M06.patch", "--- a/code\n+++ b/code\n@@ -1 +1 @@\n-right\n+wrong\n");
         let id = "M06".into();
         let title = "wrong".into();
-        let catchers = vec![Catcher::Test("any".into())];
-        let patch = Patch { path: dir.path().join("M06.patch"), id, title, catchers, package: None };
+        let patch = Patch { path: dir.path().join("M06.patch"), id, title, simulator: Simulator::Wal, package: None };
         let tree = Tree::planted(dir.path(), std::slice::from_ref(&patch)).expect("the patch applies");
         let code = |root: &Path| fs::read_to_string(root.join("code")).expect("it is in both");
         assert_eq!((code(&tree.copy).as_str(), code(dir.path()).as_str()), ("wrong\n", "right\n"));

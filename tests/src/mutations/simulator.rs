@@ -1,14 +1,5 @@
-//! The simulator or test that must notice a planted bug.
+//! The simulator that must notice a planted bug, and its result.
 use std::fmt;
-
-/// A simulator or a test.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Catcher {
-    /// A program that runs seeds.
-    Simulator(Simulator),
-    /// The test function with this name, in any package.
-    Test(String),
-}
 
 /// The simulators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +21,22 @@ pub enum Simulator {
 }
 
 impl Simulator {
+    /// All simulators.
+    pub const ALL: [Simulator; 7] = [
+        Simulator::Wal,
+        Simulator::Cluster,
+        Simulator::Shop,
+        Simulator::Tills,
+        Simulator::Links,
+        Simulator::Space,
+        Simulator::Weeks,
+    ];
+
+    /// The simulator with this [name](Simulator::name).
+    pub(super) fn named(name: &str) -> Option<Simulator> {
+        Simulator::ALL.into_iter().find(|simulator| simulator.name() == name)
+    }
+
     /// Program and its arguments besides the seeds.
     pub fn name(self) -> &'static str {
         match self {
@@ -49,41 +56,16 @@ impl Simulator {
     }
 }
 
-impl Catcher {
-    /// Parses the name of a simulator, or `test NAME`.
-    pub(super) fn named(name: &str) -> Result<Catcher, String> {
-        if let Some(test) = name.strip_prefix("test ") {
-            return Ok(Catcher::Test(test.into()));
-        }
-        [
-            Simulator::Wal,
-            Simulator::Cluster,
-            Simulator::Shop,
-            Simulator::Tills,
-            Simulator::Links,
-            Simulator::Space,
-            Simulator::Weeks,
-        ]
-        .into_iter()
-        .find(|simulator| simulator.name() == name)
-        .map(Catcher::Simulator)
-        .ok_or_else(|| format!("unknown simulator `{name}`; name a test as `test NAME`"))
-    }
-}
-
-impl fmt::Display for Catcher {
+impl fmt::Display for Simulator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Catcher::Simulator(simulator) => f.write_str(simulator.name()),
-            Catcher::Test(name) => f.write_str(name),
-        }
+        f.write_str(self.name())
     }
 }
 
 /// How a planted bug was noticed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Catch {
-    /// The seed that failed. 0 for a test.
+    /// The seed that failed.
     pub seed: u64,
     /// Number of seeds run, including the failed one.
     pub seeds: u64,
