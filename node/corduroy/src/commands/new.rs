@@ -1,12 +1,15 @@
 //! `corduroy new`: creates a Cargo project from a template.
+mod source;
+
 use crate::{
     App, Plugin,
     exit::{self, Failure},
     output::{Format, Output},
 };
 use serde_json::json;
+use source::Source;
 use std::{
-    fs, io,
+    env, fs, io,
     path::{Path, PathBuf},
 };
 
@@ -27,33 +30,41 @@ impl Plugin for NewProject {
 }
 
 /// Create a project with a service, a route and tests.
+///
+/// By default the project gets Corduroy from where this program came from: the same commit of the same repository after `cargo install --git`,
+/// the clone that it was built in, or else the published crate.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Example:
+Examples:
   corduroy new tickets && cd tickets && cargo test && cargo run -- up
+  corduroy new tickets --git https://example.com/corduroy.git --rev v0.1.0
 
 JSON: {\"name\",\"path\"}")]
 struct Args {
     /// A new or empty directory. Its last part is the name of the program.
     #[arg(value_name = "NAME")]
     dir: PathBuf,
-    /// Depend on this clone of Corduroy's repository. Default: the one that this program was built from, or else the published crate.
+    /// Depend on this git repository of Corduroy, so that the project needs no clone.
+    #[arg(long, value_name = "URL", conflicts_with = "corduroy")]
+    git: Option<String>,
+    /// The commit or tag of that repository. Default: the newest commit of its default branch.
+    #[arg(long, value_name = "REV", requires = "git", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    rev: Option<String>,
+    /// Depend on this clone of Corduroy's repository.
     #[arg(long, value_name = "PATH")]
     corduroy: Option<PathBuf>,
 }
 
-fn run(Args { dir, corduroy }: &Args, format: Option<Format>) -> Result<(), Failure> {
+fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
+    let dir = &args.dir;
     let name = dir.file_name().unwrap_or(dir.as_os_str()).to_string_lossy();
     check_name(&name)?;
-    let clone = match corduroy {
-        Some(path) => Some(clone_at(path).ok_or_else(|| no_clone(path))?),
-        None => clone_at(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")),
-    };
+    let source = source(args)?;
     if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Failure::refused(format!("{} is not empty: choose another name", dir.display())));
     }
 
-    write(dir, &name, clone.as_deref())
+    write(dir, &name, &source, lock_file(args).as_deref())
         .map_err(|error| Failure::new(exit::FAILED, format!("cannot create {}: {error}", dir.display())))?;
 
     let mut out = Output::new();
@@ -77,20 +88,27 @@ fn check_name(name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn no_clone(path: &Path) -> Failure {
-    Failure::usage(format!("{} is no clone of Corduroy: it has no node/corduroy/Cargo.toml", path.display()))
+/// The root of the repository that this program was built from. It may no longer exist.
+fn built_in() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-fn clone_at(path: &Path) -> Option<PathBuf> {
-    path.canonicalize().ok().filter(|root| root.join("node/corduroy/Cargo.toml").is_file())
+fn source(args: &Args) -> Result<Source, Failure> {
+    match (&args.git, &args.corduroy) {
+        (Some(url), _) => Source::git(url, args.rev.as_deref()),
+        (None, Some(path)) => Source::clone_at(path),
+        (None, None) => Source::of_program(&env::current_exe().unwrap_or_default(), &built_in()),
+    }
 }
 
-fn write(dir: &Path, name: &str, clone: Option<&Path>) -> io::Result<()> {
-    // A JSON string is a valid TOML string, too.
-    let source = match clone {
-        Some(root) => format!("path = {}", json!(root.join("node/corduroy").to_string_lossy())),
-        None => format!("version = {}", json!(env!("CARGO_PKG_VERSION"))),
-    };
+/// The lock file of Corduroy, with the versions that it was tested with. Cargo removes those that the project does not need.
+/// `None`: it is not on this machine, so Cargo chooses the newest versions.
+fn lock_file(args: &Args) -> Option<Vec<u8>> {
+    let root = args.corduroy.clone().or_else(|| args.git.is_none().then(built_in))?;
+    fs::read(root.join("Cargo.lock")).ok()
+}
+
+fn write(dir: &Path, name: &str, source: &Source, lock: Option<&[u8]>) -> io::Result<()> {
     let manifest = format!(
         r#"[package]
 name = "{name}"
@@ -134,9 +152,6 @@ lto = "thin"
     fs::write(dir.join("Cargo.toml"), manifest)?;
     fs::write(dir.join("src/main.rs"), MAIN.replace(r#""template""#, &format!("{name:?}")))?;
     fs::write(dir.join(".gitignore"), "/target\n/.corduroy\n")?;
-
-    // The versions that Corduroy was tested with. Cargo removes those that the project does not need.
-    let lock = clone.and_then(|root| fs::read(root.join("Cargo.lock")).ok());
     lock.map_or(Ok(()), |lock| fs::write(dir.join("Cargo.lock"), lock))
 }
 
@@ -149,7 +164,7 @@ mod tests {
     fn project_is_valid_for_cargo_and_overwrites_nothing() {
         let parent = tempfile::tempdir().expect("a directory");
         let new = |name: &str, clone: Option<&str>| {
-            run(&Args { dir: parent.path().join(name), corduroy: clone.map(PathBuf::from) }, None)
+            run(&Args { dir: parent.path().join(name), git: None, rev: None, corduroy: clone.map(PathBuf::from) }, None)
                 .map_err(|failure| failure.to_string())
         };
         assert_eq!(new("tickets", Some("../..")), Ok(()));
