@@ -126,6 +126,20 @@ impl AdminArgs {
         };
         with_port_check(&nodes, needed, command(admin)).await
     }
+
+    /// Runs a command with the same credentials, and a client for the HTTP port of one node.
+    pub(crate) async fn run_http(
+        &self,
+        address: &str,
+        command: impl AsyncFnOnce(HttpClient) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        self.credentials.run_http(&[address.to_owned()], command).await
+    }
+
+    /// Maximum time for one request.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.timeout
+    }
 }
 
 impl CredentialsArgs {

@@ -1,4 +1,5 @@
 //! `corduroy status`: whether the cluster is healthy, and what is wrong. The runtime judges that; this command prints it.
+mod live;
 mod ports;
 mod wait;
 
@@ -6,7 +7,7 @@ use crate::{
     cli::block_on,
     connect::AdminArgs,
     exit::Failure,
-    http_client::url_of,
+    http_client::{parse_address, url_of},
     output::{Format, Output, table},
 };
 use corduroy_client::PartitionView;
@@ -27,6 +28,7 @@ Examples:
   corduroy status
   corduroy status --all                      with all nodes, partitions and leaders
   corduroy status --wait 5m                  in scripts: exit code 1 if something is still wrong after this time
+  corduroy status --live 127.0.0.1:8000      only whether this one node answers
   corduroy status --format json | jq '.partitions[] | select(.leader == null)'
 
 JSON: {\"nodes\":[{\"id\",\"state\",\"replacedBy\",\"partitions\",\"peer\",\"http\",\"grpc\",\"pid\",\"ready\", \
@@ -42,7 +44,7 @@ hold is null unless the cluster is held. running lists the nodes of a service th
 moves, and the state of a node, are as in `corduroy members`. replacedBy, pid, disk, clock, aheadMillis, leader, lag and through may be null. \
 aheadMillis is the difference between the clock of the node and the median of the other nodes; a node whose clock is wrong does not lead. \
 A partition of a service has processed the records below offset in partition source of topic. space is plenty, low (appends are refused) \
-or full. The state of a view is opening, rebuilding, following or failing; behind counts records.")]
+or full. The state of a view is opening, rebuilding, following or failing; behind counts records. With --live: {\"live\":true}.")]
 pub(super) struct Args {
     /// Wait until there is no problem, no partition moves, no replica is stalled, and no link is broken. At most for TIME, if it is given.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
@@ -53,11 +55,18 @@ pub(super) struct Args {
     /// Also list all nodes and partitions, as the JSON does.
     #[arg(long)]
     all: bool,
+    /// Check only that the node with this HTTP address answers, also if the others are down. This is the health check of a container.
+    #[arg(long, value_name = "ADDR", value_parser = parse_address, conflicts_with_all = ["wait", "strict", "all"])]
+    live: Option<String>,
     #[command(flatten)]
     admin: AdminArgs,
 }
 
 pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
+    if let Some(address) = &args.live {
+        return block_on(live::check(address, &args.admin, format));
+    }
+
     let mut passes = false;
     block_on(args.admin.run(async |admin| {
         let mut report = match args.wait {

@@ -144,6 +144,8 @@ fn node_without_majority_is_not_ready() {
     let text = up.failing_status("text");
     assert!(text.contains("\n- node 3: _cluster/0: ") && !text.contains("not ready: "), "{text}");
     assert_eq!(ask("/livez"), Ok((200, "ok\n".to_owned())));
+    let live = |node: u16| up.command(&["status", "--live", &format!("127.0.0.1:{}", up.base + node)]).output();
+    assert_eq!([1, 3].map(|node| live(node).expect("it runs").status.code()), [Some(3), Some(0)]);
     let (code, problem) = ask("/nothing").expect("it answers");
     let problem: Value = serde_json::from_str(&problem).expect("a problem in JSON");
     assert_eq!((code, &problem["status"], &problem["title"]), (404, &Value::from(404), &Value::from("Not found")));
