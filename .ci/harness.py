@@ -23,7 +23,7 @@ BEGAN = time.monotonic()
 
 def isolate(home):
     """Keeps the settings, credentials and proxies of the caller from the nodes, and lets SIGTERM clean up as Ctrl-C does."""
-    for name in [name for name in os.environ if name.startswith(("CORDUROY_", "AWS_")) or name.lower().endswith("_proxy")]:
+    for name in [name for name in os.environ if name.startswith(("CORDUROY_", "AWS_", "OTEL_")) or name.lower().endswith("_proxy")]:
         del os.environ[name]
     os.environ["HOME"] = home
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -7,12 +7,16 @@ use bytes::Bytes;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::HttpConnector;
 use opentelemetry::{
-    Context, KeyValue,
+    Context, Key, KeyValue, Value,
     trace::{SpanContext, Status, TraceContextExt as _, TraceFlags, TraceState, TracerProvider as _},
 };
 use opentelemetry_http::{HttpClient, HttpError, hyper::HyperClient};
 use opentelemetry_otlp::{SpanExporter, WithHttpConfig as _};
-use opentelemetry_sdk::{Resource, trace::SdkTracerProvider};
+use opentelemetry_sdk::{
+    Resource,
+    resource::{EnvResourceDetector, ResourceDetector as _},
+    trace::SdkTracerProvider,
+};
 use std::{
     sync::{
         Arc, OnceLock,
@@ -40,10 +44,9 @@ pub(crate) fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> Result<impl Lay
     })?;
 
     let instance = format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), std::process::id());
-    let mut resource = Resource::builder().with_attribute(KeyValue::new("service.instance.id", instance));
-    if std::env::var_os("OTEL_SERVICE_NAME").is_none() {
-        resource = resource.with_service_name(crate::program::name());
-    }
+    let resource = Resource::builder()
+        .with_attribute(KeyValue::new("service.instance.id", instance))
+        .with_service_name(service_name());
 
     let provider = SdkTracerProvider::builder().with_resource(resource.build()).with_batch_exporter(exporter);
     let tracer = PROVIDER.get_or_init(|| provider.build()).tracer("corduroy");
@@ -51,6 +54,13 @@ pub(crate) fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> Result<impl Lay
     let layer = tracing_opentelemetry::layer().with_tracer(tracer);
     let layer = layer.with_location(false).with_threads(false).with_tracked_inactivity(false);
     Ok(layer.with_filter(filter_fn(|metadata| metadata.is_span() && !metadata.target().starts_with("openraft"))))
+}
+
+/// The name that the variables of OpenTelemetry give, or else that of the program.
+fn service_name() -> Value {
+    let named = std::env::var("OTEL_SERVICE_NAME").ok().filter(|name| !name.is_empty()).map(Value::from);
+    let in_attributes = || EnvResourceDetector::new().detect().get(&Key::new("service.name"));
+    named.or_else(in_attributes).unwrap_or_else(|| crate::program::name().into())
 }
 
 /// Sends the last spans.
