@@ -1,6 +1,7 @@
 //! Short runs of `corduroy-bench`. They check that each benchmark works and leaves nothing behind, and judge no figure.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
+use corduroy::cluster::isolated_command;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 use std::{
@@ -13,7 +14,7 @@ use std::{
 use tempfile::TempDir;
 
 fn corduroy_bench() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_corduroy-bench"))
+    isolated_command(env!("CARGO_BIN_EXE_corduroy-bench"))
 }
 
 /// Runs a benchmark in an empty directory, and returns its JSON output. The directory must be empty afterwards.

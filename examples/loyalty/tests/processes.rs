@@ -2,13 +2,10 @@
 //! points once.
 use corduroy::{
     cli::{Failure, HttpClient, HttpRequest, HttpResponse},
-    cluster::{Cluster, DataArgs},
+    cluster::{Cluster, DataArgs, isolated_command},
 };
 use serde_json::{Value, json};
-use std::{
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -67,7 +64,7 @@ async fn each_order_earns_points_once_when_nodes_are_killed() -> Result<(), Fail
 
     let left = 119 * delivered - 19;
     let arguments = ["points", "ada", "--format", "json", "--http", &cluster.http()[0]];
-    let printed = Command::new(env!("CARGO_BIN_EXE_loyalty")).args(arguments).output().expect("it runs");
+    let printed = isolated_command(env!("CARGO_BIN_EXE_loyalty")).args(arguments).output().expect("it runs");
     assert_eq!(serde_json::from_slice::<Value>(&printed.stdout).expect("JSON")["balance"], left);
     let page = ask(&http, "GET", "/_corduroy/console/points", None, "").await.body.to_string();
     assert!(page.contains(&format!("1 customers have {left} points")), "{page}");

@@ -139,7 +139,9 @@ fn backup_touches_only_its_own_files_and_needs_its_key() {
     let new = cluster.dir().join("new");
     assert!(command(&cluster, 1, &["backup", backup]).contains("and no key is given"));
     assert!(restore(1, &[backup, "--backup-key", other_key], &new).contains("and the given one is"));
-    assert!(restore(2, &["s3://bucket/shop", "--backup-key", key], &new).contains("feature `object-store`"));
+    // This URL has no bucket, so that a build with the feature sends no request either.
+    let no_bucket = restore(2, &["s3://", "--backup-key", key], &new);
+    assert!(no_bucket.contains("feature `object-store`") || no_bucket.contains("expected a URL"), "{no_bucket}");
 
     let refusal = || restore(1, &[backup, "--backup-key", key], &new);
     let elsewhere = cluster.dir().join("elsewhere");

@@ -18,10 +18,10 @@
 //! Default ports and `PID` are replaced by real values (`docs/shell.rs`).
 mod shell;
 
-use crate::harness::{CORDUROY, COUNTER, SHOP};
+use crate::harness::{CORDUROY, COUNTER, SHOP, isolated_command};
 use corduroy_tests::pages::{self, Page};
 use shell::Shell;
-use std::{collections::BTreeSet, path::Path, process::Command};
+use std::{collections::BTreeSet, path::Path};
 
 /// The programs that pages use, by name.
 const PROGRAMS: [(&str, &str); 3] = [("corduroy", CORDUROY), ("shop", SHOP), ("counter", COUNTER)];
@@ -167,7 +167,7 @@ fn every_mentioned_command_exists() {
     let wrong = mentioned.iter().filter_map(|text| {
         let (name, binary) = program_of(text)?;
         let help = r#"() { if [ "$1" = help ]; then "$BINARY" "$@"; else "$BINARY" "$@" --help; fi; }"#;
-        let mut bash = Command::new("bash");
+        let mut bash = isolated_command("bash");
         bash.args(["-c", &format!("{name}{help}\n{text}")]).env("BINARY", binary).current_dir(&dir);
         let output = bash.output().expect("bash is there");
         (!output.status.success()).then(|| format!("`{text}`: {}", String::from_utf8_lossy(&output.stderr)))

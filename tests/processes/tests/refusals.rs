@@ -4,13 +4,15 @@ mod append_streams;
 mod data_directories;
 mod invalid_bytes;
 
-use crate::harness::{AssertExit as _, AssertNode as _, CORDUROY, Cluster, NodeExit, NodeProcess, SHOP, TOPIC, run};
+use crate::harness::{
+    AssertExit as _, AssertNode as _, CORDUROY, Cluster, NodeExit, NodeProcess, SHOP, TOPIC, isolated_command, run,
+};
 use corduroy_client::{Error, NewRecord, ReadOptions};
 use std::{
     fs,
     net::TcpListener,
     os::unix::fs::PermissionsExt as _,
-    process::{Command, Output, Stdio},
+    process::{Output, Stdio},
 };
 
 /// Documented exit codes that these tests expect.
@@ -120,7 +122,7 @@ fn low_file_descriptor_limit_is_refused_with_ulimit_command() {
     let mut cluster = Cluster::configured();
     let config = cluster.dir().join("cluster.toml");
     let data = cluster.node(1).data.clone();
-    let mut command = Command::new("sh");
+    let mut command = isolated_command("sh");
     command.args(["-c", "ulimit -n 200 && exec \"$@\"", "sh", CORDUROY]);
     command.args(["node", "--id", "1", "--insecure-dev", "--config"]).arg(config).arg("--data").arg(&data);
     let output = command.stdin(Stdio::null()).output().expect("sh is there");

@@ -1,6 +1,6 @@
 //! Node processes that join a running cluster.
 use crate::suite::cluster::Cluster;
-use corduroy::cli::Failure;
+use corduroy::{cli::Failure, cluster::isolated_command};
 use corduroy_client::Admin;
 use std::{
     env, fs, io,
@@ -106,11 +106,8 @@ impl JoinedNode {
 /// Starts this program as a node.
 fn spawn(dir: &Path, name: &str, log: &Path, contacts: &[String], addresses: &Addresses) -> io::Result<Child> {
     let Addresses { http, grpc, peer, admin } = addresses;
-    let mut command = Command::new(env::current_exe()?);
     // All settings are passed as flags.
-    for (variable, _) in env::vars_os().filter(|(variable, _)| variable.to_string_lossy().starts_with("CORDUROY_")) {
-        command.env_remove(variable);
-    }
+    let mut command = Command::from(isolated_command(env::current_exe()?));
     command.arg("node").arg("--config").arg(dir.join("cluster.toml")).arg("--data").arg(dir.join(name));
     command.args([format!("--join={}", contacts.join(",")), format!("--address={peer}")]);
     for (port, address) in [("http", http), ("grpc", grpc), ("peer", peer), ("admin", admin)] {

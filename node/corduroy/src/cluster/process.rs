@@ -63,14 +63,25 @@ pub(super) fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-/// A command without the `CORDUROY_` variables of this process, and without the credentials in its home folder.
+/// Beginnings of the variables with which a node sends data to other hosts: to a backup store, or to a collector of traces.
+const OUTBOUND_VARIABLES: [&str; 2] = ["CORDUROY_BACKUP_", "OTEL_"];
+
+/// A command without the `CORDUROY_` and `OTEL_` variables of this process, and without the credentials in its home folder. So it
+/// cannot reach a cluster, a store or a collector that the user has configured.
 pub fn isolated_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("CORDUROY_")) {
-        command.env_remove(name);
-    }
+    remove_variables(&mut command, &["CORDUROY_"]);
+    remove_variables(&mut command, &OUTBOUND_VARIABLES);
     command.env("HOME", "/").stdin(Stdio::null());
     command
+}
+
+fn remove_variables(command: &mut Command, prefixes: &[&str]) {
+    for (name, _) in std::env::vars_os() {
+        if prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
 }
 
 /// A node: its files, its ports, and its process while it runs. Changes of the fields take effect at its next start.
@@ -170,6 +181,7 @@ impl NodeProcess {
         };
         if !self.is_standalone {
             supervise(&mut command);
+            remove_variables(&mut command, &OUTBOUND_VARIABLES);
         }
         command.envs(&self.environment);
 

@@ -1,12 +1,12 @@
 //! Runs the commands of a page, and compares their output with the page.
 use super::PROGRAMS;
-use crate::harness::{PORTS, TEST_TIMEOUT, Up};
+use crate::harness::{PORTS, TEST_TIMEOUT, Up, isolated_command};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use std::{
     fs::{self, File},
     os::unix::{fs::symlink, process::CommandExt as _},
-    process::{Child, Command, ExitStatus},
+    process::{Child, ExitStatus},
     time::{Duration, Instant},
 };
 
@@ -26,7 +26,7 @@ impl Shell {
             symlink(program, at("bin").join(name)).expect("a new name");
         }
         // curl must fail if the status is 400 or more.
-        fs::write(at(".curlrc"), "fail-with-body\nshow-error\n").expect("a new file");
+        fs::write(at(".curlrc"), "fail-with-body\nshow-error\nnoproxy = *\n").expect("a new file");
         // Keeps the variables that commands set.
         fs::write(at(".shell"), "").expect("a new file");
         shell
@@ -93,10 +93,9 @@ impl Shell {
         let script = format!("set -a -o pipefail\n. ./.shell\n{command}\ncode=$?\nexport -p >.shell\nexit $code");
         let at = |name| self.up.dir().join(name);
         let path = format!("{}:{}", at("bin").display(), std::env::var("PATH").expect("there is one"));
-        let mut bash = Command::new("bash");
+        let mut bash = isolated_command("bash");
         bash.args(["-c", &script]).current_dir(self.up.dir()).process_group(0);
-        bash.env("PATH", path).env("CURL_HOME", self.up.dir()).envs(self.up.addresses());
-        bash.stdin(std::process::Stdio::null());
+        bash.env("PATH", path).env("HOME", self.up.dir()).env("CURL_HOME", self.up.dir()).envs(self.up.addresses());
         bash.stdout(File::create(at("out")).expect("a file")).stderr(File::create(at("err")).expect("a file"));
         let mut child = bash.spawn().expect("bash is there");
         let printed = || fs::metadata(at("out")).is_ok_and(|file| file.len() > 0);

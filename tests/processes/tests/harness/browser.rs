@@ -12,7 +12,7 @@ use std::{
 };
 
 /// Flags for a headless browser that contacts no other server than the nodes.
-const CHROMIUM_FLAGS: [&str; 7] = [
+const CHROMIUM_FLAGS: [&str; 9] = [
     "--headless=new",
     "--disable-background-networking",
     "--disable-component-update",
@@ -20,6 +20,9 @@ const CHROMIUM_FLAGS: [&str; 7] = [
     "--disable-gpu",
     "--no-first-run",
     "--hide-scrollbars",
+    // Some requests of its own remain. Without a proxy and without names, they cannot leave this machine.
+    "--no-proxy-server",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1",
 ];
 
 /// Key of an element's id in WebDriver responses, from the W3C specification.
