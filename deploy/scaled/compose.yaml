@@ -19,7 +19,7 @@ x-node: &node
   entrypoint: [sh, /start.sh]
   # Any free port of this machine: `docker compose port order 8000` shows it.
   ports: ["127.0.0.1::8000"]
-  volumes: ["./start.sh:/start.sh:ro", "key:/etc/corduroy:ro", "data:/var/lib/corduroy"]
+  volumes: ["./start.sh:/start.sh:ro", "key:/etc/corduroy:ro", "data:/var/lib/corduroy", "tmp:/tmp"]
   restart: unless-stopped
   stop_grace_period: 15s
   read_only: true
@@ -60,3 +60,4 @@ services:
 volumes:
   key:
   data:
+  tmp:
