@@ -142,6 +142,8 @@ spec:
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
             - name: CORDUROY_PEERS
               value: 1=corduroy-1.corduroy-nodes.$(NAMESPACE):7100,2=corduroy-2.corduroy-nodes.$(NAMESPACE):7100,3=corduroy-3.corduroy-nodes.$(NAMESPACE):7100
+            - name: CORDUROY_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             # Requests for other host names are refused.
             - name: CORDUROY_GATEWAY_NAMES
               value: corduroy,corduroy.$(NAMESPACE),corduroy.$(NAMESPACE).svc,corduroy.$(NAMESPACE).svc.cluster.local
@@ -174,11 +176,15 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/corduroy }
             - { name: key, mountPath: /etc/corduroy, readOnly: true }
+            - { name: tmp, mountPath: /tmp }
       volumes:
+        # For `rehearse`, which downloads a whole backup.
+        - name: tmp
+          emptyDir: {}
         - name: key
           secret: { secretName: corduroy-key, defaultMode: 0440 }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:
         accessModes: [ReadWriteOnce]
-        resources: { requests: { storage: 50Gi } }
+        resources: { requests: { storage: "50Gi" } }

@@ -13,6 +13,13 @@ nodes: 3
 # Turn this off only for tests: a machine with two pods can take a majority of the replicas with it.
 onePodPerMachine: true
 
+# The label of a pod that names its zone. The replicas of a partition are spread over the zones. From version 1.35 on, Kubernetes copies
+# this label from the machine to the pod. A pod without it has no zone.
+zoneLabel: topology.kubernetes.io/zone
+
+# Open the Kafka port, 9092, for other pods. The program needs the feature `kafka`.
+kafka: false
+
 # Set this once the cluster runs, and never for its first start. Then further nodes join, and one whose volume is lost is replaced by itself.
 join: false
 

@@ -20,7 +20,7 @@ spec:
     matchLabels: {{- include "corduroy.labels" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{ port: grpc }, { port: https }]
+    - ports: [{ port: grpc }, { port: https }{{ if .Values.kafka }}, { port: kafka }{{ end }}]
     - ports: [{ port: peer }, { port: admin }]
       from:
         - podSelector:

@@ -12,6 +12,9 @@ spec:
   ports:
     - { name: grpc, port: 7000, targetPort: grpc }
     - { name: https, port: 8000, targetPort: https, appProtocol: https }
+    {{- if .Values.kafka }}
+    - { name: kafka, port: 9092, targetPort: kafka }
+    {{- end }}
 ---
 # Gives each node a name. Nodes need each other before they are ready.
 apiVersion: v1

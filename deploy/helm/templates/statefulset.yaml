@@ -71,18 +71,28 @@ spec:
             - name: CORDUROY_PEERS
               value: {{ range $id := untilStep 1 (add1 .Values.nodes | int) 1 }}{{ if gt $id 1 }},{{ end }}{{ $id }}={{ $name }}-{{ $id }}.{{ $name }}-nodes.$(NAMESPACE):7100{{ end }}
             {{- end }}
+            {{- if and .Values.zoneLabel (not (hasKey .Values.settings "CORDUROY_ZONE")) }}
+            - name: CORDUROY_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['{{ .Values.zoneLabel }}']" } }
+            {{- end }}
+            {{- if .Values.kafka }}
+            - { name: CORDUROY_LISTEN_KAFKA, value: "0.0.0.0:9092" }
+            {{- end }}
             # Requests for other host names are refused.
             - name: CORDUROY_GATEWAY_NAMES
               value: {{ concat (list $name (print $name ".$(NAMESPACE)") (print $name ".$(NAMESPACE).svc") (print $name ".$(NAMESPACE).svc.cluster.local")) .Values.hostNames (list .Values.ingress.host) | compact | join "," }}
             {{- range $variable, $value := .Values.settings }}
             - name: {{ $variable }}
-              value: {{ $value | quote }}
+              value: {{ include "corduroy.text" $value }}
             {{- end }}
           ports:
             - { name: grpc, containerPort: 7000 }
             - { name: peer, containerPort: 7100 }
             - { name: admin, containerPort: 7200 }
             - { name: https, containerPort: 8000 }
+            {{- if .Values.kafka }}
+            - { name: kafka, containerPort: 9092 }
+            {{- end }}
           # Whether the node should get traffic, and whether its process answers, also while it recovers its log.
           readinessProbe:
             httpGet: { path: /readyz, port: https, scheme: HTTPS }
@@ -102,7 +112,11 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/corduroy }
             - { name: key, mountPath: /etc/corduroy, readOnly: true }
+            - { name: tmp, mountPath: /tmp }
       volumes:
+        # For `rehearse`, which downloads a whole backup.
+        - name: tmp
+          emptyDir: {}
         - name: key
           secret: { secretName: {{ .Values.keySecret }}, defaultMode: 0440 }
   volumeClaimTemplates:
@@ -112,4 +126,4 @@ spec:
         {{- with .Values.storage.class }}
         storageClassName: {{ . }}
         {{- end }}
-        resources: { requests: { storage: {{ .Values.storage.size }} } }
+        resources: { requests: { storage: {{ include "corduroy.text" .Values.storage.size }} } }
