@@ -11,6 +11,7 @@ permissions:
 env:
   RUSTUP_TOOLCHAIN: "1.100"
   TAG: ${{ github.ref_name }}
+  REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
 
 jobs:
   gate:
@@ -20,10 +21,10 @@ jobs:
     strategy:
       matrix:
         include:
-          - { name: sources, runner: ubuntu-24.04, steps: crates book }
-          # The C library of these runners is not newer than that of the image.
-          - { name: x86_64, runner: ubuntu-22.04, steps: program image }
-          - { name: aarch64, runner: ubuntu-22.04-arm, steps: program image }
+          # The book first, because `crates` edits the README.
+          - { name: sources, runner: ubuntu-24.04, steps: book crates }
+          - { name: x86_64, runner: ubuntu-24.04, steps: program image }
+          - { name: aarch64, runner: ubuntu-24.04-arm, steps: program image }
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
@@ -37,6 +38,7 @@ jobs:
           name: ${{ matrix.name }}
           path: target/artifacts
           if-no-files-found: error
+          overwrite: true
 
   publish:
     needs: [gate, build]
@@ -55,9 +57,11 @@ jobs:
           merge-multiple: true
       - run: |
           .ci/release checksums
-          # The links of the changelog are relative.
-          .ci/release notes | sed -E "s#\]\(([^):]+)\)#]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$TAG/\1)#g" >target/notes.md
-          gh release create "$TAG" --verify-tag --notes-file target/notes.md target/artifacts/*
+          .ci/release notes >target/notes.md
+          # A repetition leaves a public release as it is. An attempt that was interrupted has left a draft.
+          is_draft="$(gh release view "$TAG" --json isDraft --jq .isDraft || true)"
+          if [ "$is_draft" = true ]; then gh release delete "$TAG" --yes; fi
+          if [ "$is_draft" != false ]; then gh release create "$TAG" --verify-tag --notes-file target/notes.md target/artifacts/*; fi
         env:
           GH_TOKEN: ${{ github.token }}
 
@@ -65,12 +69,13 @@ jobs:
   crates:
     needs: publish
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    # It waits up to two hours for the rate limit of the registry.
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: cargo publish --workspace --locked --no-verify
+      - run: .ci/publish
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
