@@ -1,5 +1,6 @@
 # Shared by .ci/run and .ci/nightly. A step is a function. It passes, fails, or says what this machine lacks to run it.
 
+source .ci/loopback.sh
 results="$(mktemp -d)"
 touch "$results/summary"
 
@@ -11,7 +12,35 @@ not_run() {
 }
 
 need_root() { [ "$(id -u)" = 0 ] || not_run root; }
-need_docker() { docker version >/dev/null 2>&1 || not_run "a running Docker engine"; }
+
+# Where Docker lacks the plugins compose and buildx, they come from conda-forge.
+need_docker() {
+    local prebuilt
+    docker version >/dev/null 2>&1 || not_run "a running Docker engine"
+    install curl:curl jq:jq
+    { docker compose version && docker buildx version; } >/dev/null 2>&1 && return
+
+    # Compose does not recognise the version of this buildx, so it must use its own builder, which later versions lack.
+    prebuilt="$(realpath -m "${CARGO_TARGET_DIR:-target}/docker")"
+    [ -e "$prebuilt/cli-plugins" ] ||
+        { from_conda docker docker-compose=2.39 docker-buildx && ln --symbolic bin "$prebuilt/cli-plugins"; } ||
+        not_run "the plugins compose and buildx of Docker, or micromamba to install them"
+    export DOCKER_CONFIG="$prebuilt" COMPOSE_BAKE=false
+}
+
+# from_conda FOLDER PACKAGE...: installs packages of conda-forge into that folder of the target directory.
+from_conda() {
+    flock "$results/conda" micromamba create --quiet --yes --prefix "$(realpath -m "${CARGO_TARGET_DIR:-target}/$1")" \
+        --channel conda-forge "${@:2}"
+}
+
+# need_from_conda PROGRAM PACKAGE: puts the program of that package into PATH, before any other version.
+need_from_conda() {
+    local bin
+    bin="$(realpath -m "${CARGO_TARGET_DIR:-target}/$1/bin")"
+    PATH="$bin:$PATH"
+    [ -x "$bin/$1" ] || from_conda "$1" "$2" || not_run "micromamba, to install $2"
+}
 
 # Takes PROGRAM:PACKAGE, and installs the packages of the programs that are missing.
 install() {
@@ -35,26 +64,13 @@ install_for_ignored_tests() {
         "${CHROMEDRIVER:-chromedriver}:chromium-driver"
 }
 
-# Runs the parts of a step at the same time. The result is the worst of theirs.
-run_parts() {
-    local part ended code=0 parts=()
-    [[ $1 = *+* ]] || { "$1"; return; }
-    for part in ${1//+/ }; do "$part" & parts+=($!); done
-    for part in "${parts[@]}"; do
-        ended=0
-        wait "$part" || ended=$?
-        case $ended in 0) ;; "$NOT_RUN") [ $code = 1 ] || code=$NOT_RUN ;; *) code=1 ;; esac
-    done
-    return "$code"
-}
-
-# Runs a step. Its result goes into the summary, and into the variable `result`.
+# Runs a step. Its result goes into the summary.
 run_step() {
-    local start=$SECONDS code
+    local start=$SECONDS code result
     echo "=== $1"
     # Not with `||`, which would turn off `set -e` inside of the step.
     set +e
-    (set -e; run_parts "$1")
+    (set -e; "$1")
     code=$?
     set -e
 
