@@ -1,6 +1,6 @@
-//! Checks that the documentation names existing tests. `docs/shop/coverage.md` must have every requirement of the reference
-//! systems once, `docs/shop/scenarios.md` every scenario, and `docs/use/guarantees.md` the tests of every guarantee and their
-//! files. Requirements and scenarios may also be open.
+//! Checks that the documentation names existing tests. `tests/shop/coverage.md` must have every requirement of the reference
+//! systems once, `tests/shop/scenarios.md` every scenario, `tests/shop/settings.md` every setting of the shop, and
+//! `tests/guarantees.md` the tests of every guarantee and their files. Requirements and scenarios may also be open.
 use corduroy_tests::pages;
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -12,6 +12,19 @@ const SCENARIOS: u32 = 55;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is a folder of the repository")
+}
+
+/// The text of a file, by its path from the root.
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+fn first_cell(row: &str) -> &str {
+    row.trim_matches('|').split('|').next().unwrap_or_default().trim()
+}
+
+fn last_cell(row: &str) -> &str {
+    row.trim_matches('|').rsplit('|').next().unwrap_or_default().trim()
 }
 
 /// Names of all functions in the repository.
@@ -39,7 +52,7 @@ fn visit(folder: &Path, found: &mut BTreeSet<String>) {
 
 /// Checks that a page has each id once and in order, with existing tests or as open.
 fn check(page: &str, begins: &str, all: &[String]) {
-    let text = fs::read_to_string(root().join(page)).expect("the page is there");
+    let text = read(page);
     let functions = functions();
     let mut wrong = Vec::new();
     let mut seen = Vec::new();
@@ -66,41 +79,49 @@ fn every_requirement_has_existing_tests_or_is_open() {
     let of =
         |(system, count): &(&str, u32)| (1..=*count).map(|number| format!("{system}-{number}")).collect::<Vec<_>>();
     let all: Vec<String> = REQUIREMENTS.iter().flat_map(of).collect();
-    check("docs/shop/coverage.md", "| S", &all);
+    check("tests/shop/coverage.md", "| S", &all);
 }
 
-/// A55: the page of the services names every setting of them, with a test of its effect. Those of the log are on a page
-/// of their own.
+/// The rows of a text that begin with inline code, such as those of settings.
+fn setting_rows(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().filter(|line| line.starts_with("| `"))
+}
+
+/// The keys in the first cells of these rows.
+fn setting_keys(text: &str) -> BTreeSet<String> {
+    setting_rows(text).flat_map(|row| pages::quoted(first_cell(row))).collect()
+}
+
+/// A55: the shop's README explains the shop's own settings, and `tests/shop/settings.md` names a test of the effect of
+/// each. The reference has all other settings.
 #[test]
 fn every_service_setting_is_documented_with_a_test_of_its_effect() {
-    let text = fs::read_to_string(root().join("docs/shop/services.md")).expect("the page is there");
+    let readme = read("node/shop/README.md");
+    let (_, section) = readme.split_once("\n## Settings\n").expect("the README has a section with the settings");
+    let own = setting_keys(section);
+    let tested = read("tests/shop/settings.md");
+    assert_eq!(own, setting_keys(&tested), "node/shop/README.md and tests/shop/settings.md list different settings");
+
     let functions = functions();
-    let quoted = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
-    let mut shown = BTreeSet::new();
     let mut wrong = Vec::new();
-    for line in text.lines().filter(|line| line.starts_with("| `")) {
-        let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
-        // Other tables have other columns.
-        let [keys, _, _, tests] = cells[..] else { continue };
-        let tests = quoted(tests);
+    for row in setting_rows(&tested) {
+        let tests = pages::quoted(last_cell(row));
         if tests.is_empty() || tests.iter().any(|test| !functions.contains(test)) {
-            wrong.push(format!("{keys}: no such test: {tests:?}"));
+            wrong.push(format!("{}: no such test: {tests:?}", first_cell(row)));
         }
-        shown.extend(quoted(keys));
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    let pages = ["docs/operate/configuration.md", "docs/reference/kafka.md", "docs/use/webhooks.md"];
-    let text = pages.map(|page| fs::read_to_string(root().join(page)).expect("the page is there")).concat();
-    let rows = text.lines().filter(|line| line.starts_with("| `"));
-    shown.extend(rows.flat_map(|row| quoted(row.split(" | ").next().unwrap_or_default())));
-    let missing: Vec<_> = corduroy_shop::app().keys().into_iter().filter(|key| !shown.contains(key)).collect();
-    assert!(missing.is_empty(), "neither docs/shop/services.md nor {pages:?} document {missing:?}");
+    assert!(wrong.is_empty(), "tests/shop/settings.md:\n{}", wrong.join("\n"));
+
+    let others = setting_keys(&read("docs/reference/settings.md"));
+    let mut missing = corduroy_shop::app().keys();
+    missing.retain(|key| !own.contains(key) && !others.contains(key));
+    assert!(missing.is_empty(), "neither node/shop/README.md nor docs/reference/settings.md documents {missing:?}");
 }
 
 #[test]
 fn every_scenario_has_existing_tests_or_is_open() {
     let all: Vec<String> = (1..=SCENARIOS).map(|number| format!("A{number}")).collect();
-    check("docs/shop/scenarios.md", "| A", &all);
+    check("tests/shop/scenarios.md", "| A", &all);
 }
 
 /// Whether the code has a test of this name: a function with a test attribute.
@@ -115,22 +136,28 @@ fn guarantees(page: &str) -> impl Iterator<Item = &str> {
     page.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| when |"))
 }
 
-/// The cell of a guarantee that names its tests.
-fn shown_by(row: &str) -> &str {
-    row.trim_end_matches('|').rsplit('|').next().unwrap_or_default()
+/// The first cell of a guarantee, its situation, is the same on both pages.
+#[test]
+fn every_guarantee_has_one_row_of_tests() {
+    let (for_users, of_tests) = (read("docs/use/guarantees.md"), read("tests/guarantees.md"));
+    let (promises, _) = for_users.split_once("\n## Limits\n").expect("the page has a section with the limits");
+    let promised: Vec<&str> = guarantees(promises).map(first_cell).collect();
+    let tested: Vec<&str> = guarantees(&of_tests).map(first_cell).collect();
+
+    assert_eq!(promised, tested, "docs/use/guarantees.md and tests/guarantees.md must have the same rows, in order");
+    let distinct: BTreeSet<&str> = promised.iter().copied().collect();
+    assert_eq!(distinct.len(), promised.len(), "two guarantees have the same first cell");
+    assert!(promised.len() > 20, "only {promised:?} were found");
 }
 
 #[test]
 fn every_guarantee_names_its_tests_and_their_files() {
-    let page = fs::read_to_string(root().join("docs/use/guarantees.md")).expect("the page is there");
+    let page = read("tests/guarantees.md");
     let mut wrong = Vec::new();
-    let mut rows = 0;
     for row in guarantees(&page) {
-        rows += 1;
-        let shown = shown_by(row);
+        let shown = last_cell(row);
         let files = shown.split("](").skip(1).filter_map(|link| link.split(')').next());
-        let code: Vec<String> =
-            files.map(|file| fs::read_to_string(root().join("docs/use").join(file)).expect("a linked file")).collect();
+        let code: Vec<String> = files.map(|file| read(&format!("tests/{file}"))).collect();
         let names = pages::quoted(shown);
         if names.is_empty() {
             wrong.push(format!("no test: {row}"));
@@ -138,13 +165,13 @@ fn every_guarantee_names_its_tests_and_their_files() {
         let missing = names.into_iter().filter(|name| !code.iter().any(|code| has_test(code, name)));
         wrong.extend(missing.map(|name| format!("{name} is not a test in the linked files")));
     }
-    // Every promise in `docs/internals/faults.md`, which is for developers, must also be on this page, which is for users.
-    let faults = fs::read_to_string(root().join("docs/internals/faults.md")).expect("the page is there");
+    // Every promise in `docs/internals/faults.md`, which is for developers, must be part of a guarantee for users.
+    let faults = read("docs/internals/faults.md");
     let promises =
         faults.lines().filter_map(|line| line.strip_prefix("| P")?.split_once(" |")).map(|(number, _)| number);
     let promises: Vec<&str> = promises.filter(|number| number.bytes().all(|byte| byte.is_ascii_digit())).collect();
     let missing = promises.iter().filter(|number| !page.contains(&format!("<!-- P{number} -->")));
     wrong.extend(missing.map(|number| format!("P{number} of docs/internals/faults.md is missing")));
-    assert!(wrong.is_empty(), "docs/use/guarantees.md:\n{}", wrong.join("\n"));
-    assert!(rows > 20 && promises.len() > 10, "{rows} guarantees, {promises:?}");
+    assert!(wrong.is_empty(), "tests/guarantees.md:\n{}", wrong.join("\n"));
+    assert!(promises.len() > 10, "only {promises:?} were found");
 }
