@@ -76,14 +76,14 @@ pub const FIGURES: &[Figure] = &[
     },
     Figure {
         name: "commands",
-        description: "commands of the smallest service: over HTTP; in the process of the leader",
+        description: "commands of the smallest service",
         arguments: "commands",
         on_front_page: true,
-        summarize: |result| Some(format!("{}; {}", closed_loop(&result["http"])?, closed_loop(&result["inProcess"])?)),
+        summarize: commands,
     },
     Figure {
         name: "checkout",
-        description: "checkouts over HTTP, through three services: with 256 callers; at 100/s",
+        description: "checkouts over HTTP, through three services",
         arguments: "checkout --rates 100 --seconds 8 --no-kill",
         on_front_page: true,
         summarize: checkout,
@@ -97,7 +97,7 @@ pub const FIGURES: &[Figure] = &[
     },
     Figure {
         name: "latency",
-        description: "append latency, one in flight: in the process of the leader; over gRPC from another process",
+        description: "append latency, one append in flight",
         arguments: "latency --seconds 8",
         on_front_page: true,
         summarize: latency,
@@ -111,56 +111,56 @@ pub const FIGURES: &[Figure] = &[
     },
     Figure {
         name: "latency-rate",
-        description: "append latency at 500 appends/s, from the scheduled time: in the process of the leader; over gRPC",
+        description: "append latency at 500 appends/s",
         arguments: "latency --rate 500 --seconds 8",
         on_front_page: false,
         summarize: latency,
     },
     Figure {
         name: "read",
-        description: "one subscriber, 128 B records: in process, from memory and from page cache; over gRPC, the same two",
+        description: "one subscriber reads records of 128 B from memory, and from the page cache",
         arguments: "read",
         on_front_page: false,
         summarize: read,
     },
     Figure {
         name: "seen",
-        description: "end-to-end latency at 500 appends/s: from the scheduled time to a subscriber at another node",
+        description: "latency to a subscriber at another node, at 500 appends/s",
         arguments: "read --subscribers 1 --records 100000 --seconds 8",
         on_front_page: false,
         summarize: seen,
     },
     Figure {
         name: "cursors",
-        description: "cursor commits: CPU time of all nodes per commit, with 10 and with 10 000 cursors",
+        description: "CPU time of all nodes per cursor commit",
         arguments: "cursors",
         on_front_page: false,
         summarize: cursors,
     },
     Figure {
         name: "shares",
-        description: "beside the worst load of another name: the part of its throughput that a client keeps, with one append in flight; with 32; largest growth of a node",
+        description: "the worst flood from another client",
         arguments: "shares",
         on_front_page: false,
         summarize: shares,
     },
     Figure {
         name: "failover",
-        description: "leader killed: longest gap without acknowledgements, and time until another node leads",
+        description: "a leader is killed",
         arguments: "failover --rounds 9",
         on_front_page: true,
         summarize: failover,
     },
     Figure {
         name: "failover-stopped",
-        description: "node shut down, as in a rolling restart: the same two times",
+        description: "a node is shut down, as in a rolling restart",
         arguments: "failover --how stopped --rounds 9",
         on_front_page: false,
         summarize: failover,
     },
     Figure {
         name: "restart",
-        description: "restart with 10 GiB of records: ready after a clean stop; after kill -9; resident memory",
+        description: "restart with 10 GiB of records",
         arguments: "restart --bytes 10GiB --nodes 1",
         on_front_page: false,
         summarize: restart,
@@ -174,28 +174,21 @@ pub const FIGURES: &[Figure] = &[
     },
     Figure {
         name: "members",
-        description: "under load: two nodes join; they are removed; a node with 1 GiB is replaced",
+        description: "changes of members under load",
         arguments: "members",
         on_front_page: false,
         summarize: members,
     },
     Figure {
-        name: "idle",
-        description: "three nodes with 1024 idle partitions: CPU of all, in percent of one core; memory of all",
-        arguments: "idle --partitions 1024 --seconds 120",
-        on_front_page: false,
-        summarize: idle,
-    },
-    Figure {
         name: "growth",
-        description: "1, 16, 128, 1024 partitions: memory of three nodes; idle CPU; throughput",
+        description: "three nodes together, with 1, 16, 128 and 1024 partitions",
         arguments: "growth",
         on_front_page: false,
         summarize: growth,
     },
     Figure {
         name: "scale",
-        description: "3, 6, 9 nodes, relative to 3 nodes",
+        description: "throughput of 3, 6 and 9 nodes, relative to 3",
         arguments: "scale",
         on_front_page: false,
         summarize: scale,
@@ -243,22 +236,35 @@ fn closed_loop(result: &Value) -> Option<String> {
     Some(format!("{}/s, {}", short(number(&result["perSecond"])?), times(&result["latencies"], &["p50", "p99"])?))
 }
 
+fn commands(result: &Value) -> Option<String> {
+    let http = closed_loop(&result["http"])?;
+    let in_process = closed_loop(&result["inProcess"])?;
+    Some(format!("over HTTP: {http}; in process: {in_process}"))
+}
+
 fn checkout(result: &Value) -> Option<String> {
-    Some(format!("{}; {}", closed_loop(&result["closed"])?, times(&result["open"][0]["latencies"], &["p50", "p99"])?))
+    let (closed, open) = (&result["closed"], &result["open"][0]);
+    let callers = number(&closed["callers"])?;
+    let saturated = closed_loop(closed)?;
+    let millis = number(&closed["cpuMillis"]["nodes"])?;
+    let rate = number(&open["perSecond"])?;
+    let paced = times(&open["latencies"], &["p50", "p99"])?;
+    Some(format!("{callers} callers: {saturated}, {millis:.2} ms CPU each; at {rate:.0}/s: {paced}"))
 }
 
 fn latency(result: &Value) -> Option<String> {
     let way = |name: &str| times(&result[name], &["p50", "p99", "p999"]);
-    Some(format!("{}; {}", way("inProcessMs")?, way("grpcOtherProcessMs")?))
+    Some(format!("in process: {}; over gRPC: {}", way("inProcessMs")?, way("grpcOtherProcessMs")?))
 }
 
 fn read(result: &Value) -> Option<String> {
-    let rows = result["rows"].as_array()?.iter().filter(|row| row["subscribers"] == 1);
-    let row = |row: &Value| {
-        let bytes = number(&row["megabytesPerSecondEach"])?;
-        Some(format!("{} records/s ({bytes:.0} MB/s)", short(number(&row["recordsPerSecondEach"])?)))
+    let rows = result["rows"].as_array()?;
+    let rate = |road: &str, part: &str| {
+        let row = rows.iter().find(|row| row["subscribers"] == 1 && row["road"] == road && row["part"] == part)?;
+        number(&row["recordsPerSecondEach"]).map(short)
     };
-    Some(rows.map(row).collect::<Option<Vec<_>>>()?.join("; "))
+    let rates = |road: &str| Some(format!("{} and {} records/s", rate(road, "memory")?, rate(road, "pageCache")?));
+    Some(format!("in process: {}; over gRPC: {}", rates("inProcess")?, rates("grpc")?))
 }
 
 fn seen(result: &Value) -> Option<String> {
@@ -267,22 +273,22 @@ fn seen(result: &Value) -> Option<String> {
 
 fn cursors(result: &Value) -> Option<String> {
     let rows = result["rows"].as_array()?;
-    let row = |row: &Value| Some(format!("{} us", short(number(&row["nodeMicrosPerCommit"])?)));
+    let row = |row: &Value| {
+        let micros = short(number(&row["nodeMicrosPerCommit"])?);
+        Some(format!("{micros} us with {} cursors", number(&row["cursors"])?))
+    };
     Some([rows.first()?, rows.last()?].map(row).into_iter().collect::<Option<Vec<_>>>()?.join("; "))
 }
 
 fn shares(result: &Value) -> Option<String> {
     let rows = result["rows"].as_array()?;
-    let column = |pointer: &str| {
-        let cells = rows.iter().map(|row| Some((number(row.pointer(pointer)?)?, row["load"].as_str()?)));
-        let mut cells = cells.collect::<Option<Vec<_>>>()?;
-        cells.sort_by(|one, other| one.0.total_cmp(&other.0));
-        Some(cells)
-    };
+    let column = |pointer: &str| rows.iter().map(|row| number(row.pointer(pointer)?)).collect::<Option<Vec<f64>>>();
+    let sequential = column("/sequential/kept")?.into_iter().reduce(f64::min)? * 100.0;
+    let concurrent = column("/concurrent/kept")?.into_iter().reduce(f64::min)? * 100.0;
+    let growth = column("/growthMb")?.into_iter().reduce(f64::max)?;
 
-    let lowest = |pointer: &str| column(pointer)?.first().map(|(kept, load)| format!("{kept:.2} ({load})"));
-    let growth = column("/growthMb")?.last().map(|(megabytes, load)| format!("{megabytes:.0} MB ({load})"))?;
-    Some(format!("{}; {}; {growth}", lowest("/sequential/kept")?, lowest("/concurrent/kept")?))
+    let kept = format!("{sequential:.0} % of its throughput with one append in flight, and {concurrent:.0} % with 32");
+    Some(format!("a client keeps {kept}; a node grows by up to {growth:.0} MB"))
 }
 
 fn failover(result: &Value) -> Option<String> {
@@ -290,7 +296,7 @@ fn failover(result: &Value) -> Option<String> {
     let elected = times(&result["electedMs"], &["p50", "max"])?;
     let acknowledged = number(&result["acknowledged"])?;
     let lost = number(&result["lost"])?;
-    Some(format!("{gap}; new leader after {elected}; {lost} of {} lost", short(acknowledged)))
+    Some(format!("appends pause for {gap}; new leader after {elected}; {lost} of {} lost", short(acknowledged)))
 }
 
 fn restart(result: &Value) -> Option<String> {
@@ -302,18 +308,14 @@ fn restart(result: &Value) -> Option<String> {
         values.get(values.len() / 2).copied()
     };
     let seconds = |how| Some(format!("{:.2} s", of(how, "readyMs")? / 1e3));
-    Some(format!("{}; {}; {} MB", seconds("stopped")?, seconds("killed")?, short(of("killed", "residentMb")?)))
+    let resident = short(of("killed", "residentMb")?);
+    Some(format!("ready in {}, or {} after kill -9; {resident} MB resident", seconds("stopped")?, seconds("killed")?))
 }
 
 fn members(result: &Value) -> Option<String> {
     let seconds = |name| Some(format!("{:.1} s", number(&result[name])?));
-    Some(format!("{}; {}; {}", seconds("grownSeconds")?, seconds("shrunkSeconds")?, seconds("replacedSeconds")?))
-}
-
-fn idle(result: &Value) -> Option<String> {
-    let percent = number(&result["percentOfACore"])?;
-    let resident = number(&result["residentMb"])?;
-    Some(format!("{percent:.1} %; {} MB resident", short(resident)))
+    let resized = format!("two nodes join in {}, and leave in {}", seconds("grownSeconds")?, seconds("shrunkSeconds")?);
+    Some(format!("{resized}; a node with 1 GiB is replaced in {}", seconds("replacedSeconds")?))
 }
 
 fn growth(result: &Value) -> Option<String> {
@@ -326,7 +328,8 @@ fn growth(result: &Value) -> Option<String> {
     let percent = column("percentOfACore")?;
     let failed = result["failed"].as_array()?.iter().filter_map(|failed| failed["partitions"].as_u64());
     let failed: String = failed.map(|count| format!("; {count} partitions failed")).collect();
-    Some(format!("{resident} MB; {percent} %; {} records/s{failed}", column("recordsPerSecond")?))
+    let records = column("recordsPerSecond")?;
+    Some(format!("idle: {resident} MB and {percent} % of a core; busy: {records} records/s{failed}"))
 }
 
 fn scale(result: &Value) -> Option<String> {
@@ -387,13 +390,14 @@ mod tests {
         let result = json!({ "inProcessMs": times, "grpcOtherProcessMs": times });
         assert_eq!(
             latency(&result).as_deref(),
-            Some("p50 0.17, p99 0.34, p99.9 0.50 ms; p50 0.17, p99 0.34, p99.9 0.50 ms")
+            Some("in process: p50 0.17, p99 0.34, p99.9 0.50 ms; over gRPC: p50 0.17, p99 0.34, p99.9 0.50 ms")
         );
         assert_eq!(latency(&json!({})), None);
         let rows = json!({ "rows": [
             { "how": "stopped", "readyMs": 510.0, "residentMb": 40.0 }, { "how": "killed", "readyMs": 3000.0, "residentMb": 61.0 },
             { "how": "killed", "readyMs": 1000.0, "residentMb": 60.0 }, { "how": "killed", "readyMs": 2000.0, "residentMb": 62.0 },
         ]});
-        assert_eq!(restart(&rows).as_deref(), Some("0.51 s; 2.00 s; 61.0 MB"), "medians");
+        let medians = "ready in 0.51 s, or 2.00 s after kill -9; 61.0 MB resident";
+        assert_eq!(restart(&rows).as_deref(), Some(medians));
     }
 }
