@@ -252,6 +252,9 @@ fn renamed(text: &str, name: &str) -> String {
 }
 
 #[cfg(test)]
+mod reference_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use corduroy_runtime::config::{ConfigSources, NodeConfig};
@@ -293,38 +296,6 @@ mod tests {
         help.push_str("\n\nAll commands:\n\n");
         list("corduroy", &command(), &mut help);
         assert_eq!(help, include_str!("help.txt"), "the text is now:\n{help}");
-    }
-
-    /// `CORDUROY_UPDATE_GOLDEN=1` writes them.
-    #[test]
-    fn references_of_the_book_are_those_of_the_code() {
-        fn pages(command: &mut clap::Command, level: usize) -> String {
-            let title = command.get_bin_name().unwrap_or("corduroy").to_owned();
-            let help: String =
-                command.render_long_help().to_string().lines().flat_map(|line| [line.trim_end(), "\n"]).collect();
-            let below = command.get_subcommands_mut().filter(|sub| sub.get_name() != "help" && !sub.is_hide_set());
-            let below: String = below.map(|sub| pages(sub, level + 1)).collect();
-            format!("\n{} {title}\n\n```text\n{help}```\n{below}", "#".repeat(level.max(2)))
-        }
-        let mut command =
-            command_line(&App::new("corduroy").people().plugin(crate::NewProject)).expect("valid").term_width(100);
-        command.build();
-        let commands = "# Commands\n\nGenerated from the code. Every program has these commands under its own name, except `new`. Only programs with [personal data](../use/personal-data.md) have `people`.\n";
-        let settings = "# Settings\n\nGenerated from the code. [Configuration](../operate/configuration.md) explains each setting. \
-            Some ranges depend on other settings.\n\n| key | default | range |\n|---|---|---|\n";
-        let rows = corduroy_runtime::config::reference()
-            .into_iter()
-            .map(|[key, default, range]| format!("| `{key}` | {default} | {range} |\n"));
-        for (name, head, text) in
-            [("commands", commands, pages(&mut command, 1)), ("settings", settings, rows.collect())]
-        {
-            let path = format!("{}/../../docs/reference/{name}.md", env!("CARGO_MANIFEST_DIR"));
-            let text = format!("{head}{text}");
-            if std::env::var_os("CORDUROY_UPDATE_GOLDEN").is_some() {
-                std::fs::write(&path, &text).expect("it can be written");
-            }
-            assert!(std::fs::read_to_string(&path).is_ok_and(|page| page == text), "{path} is outdated");
-        }
     }
 
     fn list(path: &str, command: &clap::Command, to: &mut String) {
