@@ -2,5 +2,6 @@
 mod coverage;
 mod formats;
 mod fuzz_corpus;
+mod settings;
 mod structure;
 mod tidy;

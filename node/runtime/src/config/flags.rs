@@ -60,7 +60,7 @@ pub struct Flags {
     pub address: Option<String>,
 }
 
-/// Addresses on which a node listens, as host:port. `None`: the defaults in `docs/operate/configuration.md`.
+/// Addresses on which a node listens, as host:port. `None`: the defaults in `docs/reference/settings.md`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ListenSettings {

@@ -210,11 +210,13 @@ pub fn keys<A>(read_own: impl Fn(&mut SettingsReader) -> A) -> Vec<String> {
     reader.keys
 }
 
-/// Each key of a node with its default and its range, sorted. Both are empty unless the value is a number.
+/// Each key of a node and of `read_own` with its default and its range, sorted. Both are empty unless the value is a
+/// number, a size or a time. A test checks `docs/reference/settings.md` with it.
 #[doc(hidden)]
-pub fn reference() -> BTreeSet<[String; 3]> {
+pub fn reference(read_own: impl FnOnce(&mut SettingsReader)) -> BTreeSet<[String; 3]> {
     let mut reader = SettingsReader::default();
     let _ = NodeConfig::read(&mut reader);
+    read_own(&mut reader);
 
     let row = |key: &String| {
         let NumberDescription { default, range } = reader.ranges.get(key).cloned().unwrap_or_default();

@@ -1,5 +1,5 @@
 //! The settings of a node: keys and ranges. Each is explained at the field that it sets, and for users in
-//! `docs/operate/configuration.md`.
+//! `docs/reference/settings.md`.
 //!
 //! A default is in the `Default` of the struct that has the field: in `mod.rs`, or in `Limits` and `Timing` of the log.
 use super::{

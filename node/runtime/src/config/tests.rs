@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 const CLUSTER: &str = "01920000-0000-7000-8000-000000000001";
 /// The page that explains these settings to users.
-const DOCUMENTATION: &str = include_str!("../../../../docs/operate/configuration.md");
+const DOCUMENTATION: &str = include_str!("../../../../docs/reference/settings.md");
 
 fn flags() -> Flags {
     Flags {
@@ -165,7 +165,7 @@ fn documented_defaults_of_limits_and_times_are_correct() {
             load(BTreeMap::from([(format!("CORDUROY_{}", key.replace('.', "_").to_uppercase()), default.to_owned())]));
         assert!(
             documented == actual,
-            "{default} is not the default of {key}: correct docs/operate/configuration.md\n{actual}"
+            "{default} is not the default of {key}: correct docs/reference/settings.md\n{actual}"
         );
     }
 }
