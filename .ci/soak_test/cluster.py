@@ -110,7 +110,7 @@ class SoakCluster(harness.Cluster):
         super().start(node, self.builds[node])
 
     def update(self, node, program):
-        """Replaces the program of a node as docs/operate/operations.md says."""
+        """Replaces the program of a node as docs/operate/routine.md says."""
         process = self.processes.pop(node)
         assert process.poll() is None, f"node {node} had ended before"
         process.terminate()

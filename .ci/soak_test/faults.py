@@ -15,7 +15,7 @@ from harness import say, until
 DEFAULT_SHARES = {"first": 0.3, "steady": 0.5, "last": 0.2}
 STEADY_SHARES = {"first": 0, "steady": 1, "last": 0}
 # The preferred leader of the cluster map, so it also copies the backup. Another node would take that role at a random time, and its
-# process was seen to grow by 30 MB soon after that, which looks like a leak.
+# process would then grow by about 30 MB, which looks like a leak.
 STEADY_NODE = 1
 
 

@@ -131,7 +131,7 @@ class Monitor:
             # sizing.md: caches and queues, and the states, twice while a checkpoint is written.
             "memory": GIB + 2 * kept["states"],
             "files": OPEN_FILES + max(len(os.listdir(f"{self.cluster.data(node)}/wal")) for node in self.cluster.nodes),
-            # operations.md: "twice what its topics keep, plus 1 GiB and five seconds of appends".
+            # sizing.md: "twice what its topics keep, plus 1 GiB and five seconds of appends".
             "disk": 2 * kept["total"] + GIB + 5 * CLICK_RATE,
             # backups.md: "twice the size of the topics, plus twice what is written".
             "backup": 2 * most_kept + 2 * written,

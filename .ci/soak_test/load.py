@@ -182,7 +182,7 @@ class Owners(Client):
         return f"of {len(names)} people, exactly the {[*names.values()].count(None)} forgotten ones are unreadable"
 
     def check_keys(self, times):
-        """Asks for some of the destroyed keys. The deadline in operations.md is for running nodes, so these get twice that time."""
+        """Asks for some of the destroyed keys. The deadline in routine.md is for running nodes, so these get twice that time."""
         deadline = 2 * (1.1 * times.keep + 20 * 60)
         ages = {person["id"]: time.time() - person["forgotten_at"] for person in self.journal[::50] if person["forgotten_at"]}
         reports = {person: self.cluster.call("GET", f"/_corduroy/people/{person}") for person in ages}

@@ -1,4 +1,4 @@
-//! Compares methods to write a batch durably into a file. Decision 8 is based on the results.
+//! Compares methods to write a batch durably into a file. `docs/internals/design.md` says which one the WAL uses, and why.
 //!
 //! A sample writes batches of one size into a new file per writer. Like in the write-ahead log, each batch starts at
 //! the byte where the last one ended, and is durable before the next one starts. The methods alternate for several

@@ -5,7 +5,7 @@
 //! benches/fold.rs        apply batches to the state of a partition, as every replica does
 //! benches/checkpoint.rs  how long applying is blocked while a checkpoint with a million keys is written
 //! benches/wal.rs         append to the write-ahead log with syncs: one entry at a time, and many per sync
-//! benches/disk.rs        methods to write a batch durably (decision 8)
+//! benches/disk.rs        methods to write a batch durably
 //! ```
 //!
 //! `benches/README.md` has the commands and the results.

@@ -53,7 +53,7 @@ serviceAnnotations: {}
 # Host names under which HTTP clients reach the nodes, besides `ingress.host` and the names of the Service.
 hostNames: []
 
-# Other settings (docs/operate/configuration.md), as variables. Example: { CORDUROY_LIMITS_RECORD: 2MiB }
+# Other settings (docs/reference/settings.md), as variables. Example: { CORDUROY_LIMITS_RECORD: 2MiB }
 settings: {}
 
 # More variables, for the program's own code or the credentials of a bucket. Example: [{ secretRef: { name: my-database } }]

@@ -32,7 +32,7 @@ impl Topic {
         let count = self.partitions.len();
         let why = if self.service.as_ref() == Some(name) {
             "it is the topic of a service, whose aggregates cannot move. See \"Move a service to more partitions\" in \
-             docs/use/changing-course.md"
+             docs/use/versions.md"
                 .to_owned()
         } else if self.key_index {
             "its key index needs each key to stay in its partition. Copy the records to a new topic".to_owned()

@@ -7,10 +7,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Pages that explain ids, each in the first cell of a table row.
-const EXPLAINED_IN: [&str; 2] = ["docs/internals/architecture.md", "docs/internals/faults.md"];
-/// First letters of ids: rules, decisions, faults and promises.
-const SERIES: [char; 4] = ['R', 'D', 'F', 'P'];
+/// The page that explains ids, each in the first cell of a table row.
+const EXPLAINED_IN: &str = "docs/internals/faults.md";
+/// First letters of ids: rules, faults and promises.
+const SERIES: [char; 3] = ['R', 'F', 'P'];
 /// Markers of unfinished code. They are split, so that this file does not match.
 const FORBIDDEN: [&str; 4] =
     [concat!("todo", "!("), concat!("unimplemented", "!("), concat!("FIX", "ME"), concat!("XX", "X:")];
@@ -96,12 +96,10 @@ fn numbers(line: &str) -> Vec<String> {
 fn every_cited_id_is_explained() {
     let repository = Repository::read();
     let mut explained = BTreeSet::new();
-    for page in EXPLAINED_IN {
-        for line in repository.files[page].lines() {
-            let Some(cell) = line.strip_prefix("| ").and_then(|row| row.split(" |").next()) else { continue };
-            if numbers(cell).first().is_some_and(|number| number == cell) {
-                assert!(explained.insert(cell.to_owned()), "{page} explains {cell} a second time");
-            }
+    for line in repository.files[EXPLAINED_IN].lines() {
+        let Some(cell) = line.strip_prefix("| ").and_then(|row| row.split(" |").next()) else { continue };
+        if numbers(cell).first().is_some_and(|number| number == cell) {
+            assert!(explained.insert(cell.to_owned()), "{EXPLAINED_IN} explains {cell} a second time");
         }
     }
     assert!(explained.len() > 50, "only {explained:?} are explained");
@@ -112,25 +110,23 @@ fn every_cited_id_is_explained() {
             unknown.extend(missing.map(|number| format!("{path}:{line}: {number}")));
         }
     }
-    assert!(unknown.is_empty(), "cited, but not explained in {EXPLAINED_IN:?}:\n{}", unknown.join("\n"));
+    assert!(unknown.is_empty(), "cited, but not explained in {EXPLAINED_IN}:\n{}", unknown.join("\n"));
 }
 
+/// Comments and messages name pages by their path.
 #[test]
-fn decisions_are_numbered_without_gaps() {
+fn pages_named_in_code_exist() {
     let repository = Repository::read();
-    let records =
-        repository.of_kind("md").filter_map(|(path, text)| Some((path.strip_prefix("docs/decisions/")?, text)));
-    let mut count = 0;
-    for (expected, (name, text)) in (1..).zip(records) {
-        assert!(name.starts_with(&format!("{expected:04}-")), "docs/decisions/{name} should be number {expected}");
-        assert!(
-            text.starts_with(&format!("# {expected}. ")),
-            "docs/decisions/{name} should begin with \"# {expected}. \""
-        );
-        assert!(text.contains("\nStatus: "), "docs/decisions/{name} has no line \"Status: ...\"");
-        count = expected;
+    let mut missing = Vec::new();
+    for (path, text) in repository.files.iter().filter(|(path, _)| !path.ends_with(".md")) {
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/-_.".contains(c));
+        let pages = words
+            .map(|word| word.trim_end_matches('.'))
+            .filter(|word| word.starts_with("docs/") && word.ends_with(".md"));
+        missing
+            .extend(pages.filter(|page| !repository.files.contains_key(*page)).map(|page| format!("{path}: {page}")));
     }
-    assert!(count > 0, "there are no decisions");
+    assert!(missing.is_empty(), "named, but missing:\n{}", missing.join("\n"));
 }
 
 /// The targets of `[text](target)`.
@@ -188,9 +184,7 @@ fn files_and_tests_named_in_documents_exist() {
     for (path, text) in repository.of_kind("md") {
         for (line, words) in prose(path, text) {
             for name in quoted(words) {
-                let file = top.iter().any(|top| name.starts_with(top))
-                    && !name.contains(['*', ' ', '{', '<'])
-                    && !name.contains("NNNN");
+                let file = top.iter().any(|top| name.starts_with(top)) && !name.contains(['*', ' ', '{', '<']);
                 // Names with three or more underscores are tests or settings, which must be in the code.
                 let sentence = name.matches('_').count() >= 3
                     && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
@@ -260,7 +254,7 @@ fn cargo_targets_named_in_documents_exist() {
 type Defect = (&'static [(&'static str, &'static str)], &'static [&'static str]);
 
 const DEFECTS: [Defect; 2] = [
-    (&[("docs/operate/operations.md", "cursor can be ahead")], &["Cursors and services are restored"]),
+    (&[("docs/operate/recovery.md", "cursor can be ahead")], &["Cursors and services are restored"]),
     (&[("README.md", "rate of requests is not limited"), ("SECURITY.md", "A flood slows everybody down")], &[]),
 ];
 
@@ -384,7 +378,7 @@ fn pages_for_users_cite_no_ids() {
     let is_for_users =
         |path: &str| path == "README.md" || path.starts_with("docs/use/") || path.starts_with("docs/operate/");
     let is_id = |word: &&str| {
-        let digits = ["A", "D", "F", "M", "P", "R", "INV-"].iter().find_map(|series| word.strip_prefix(series));
+        let digits = ["A", "F", "M", "P", "R", "INV-"].iter().find_map(|series| word.strip_prefix(series));
         digits.is_some_and(|digits| digits.parse::<u8>().is_ok())
     };
     let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! Runs the cluster simulator for some seeds. `corduroy_tests::sim` explains a run, and docs/internals/simulation.md how to
+//! Runs the cluster simulator for some seeds. `corduroy_tests::sim` explains a run, and docs/internals/testing.md how to
 //! replay one.
 use corduroy_log::testing::rounds;
 use corduroy_tests::{

@@ -2,7 +2,7 @@
 use std::{fs, path::Path};
 
 /// Files and folders whose Markdown pages are read.
-const PAGES: [&str; 4] = ["README.md", "CONTRIBUTING.md", "benches", "docs"];
+const PAGES: [&str; 5] = ["README.md", "CONTRIBUTING.md", "benches", "docs", "node/shop/README.md"];
 
 /// A page of the documentation.
 #[derive(Clone, Debug)]

@@ -32,7 +32,7 @@ const RECORD: u64 = 24_000;
 const STEP: Duration = Duration::from_millis(200);
 /// The retention of the flooded topic, as a size and as a time.
 const RETAINED: (u64, Duration) = (20 * RECORD, Duration::from_secs(4));
-/// What `docs/operate/operations.md` allows beside twice the topics: eight segments, and five seconds of appends.
+/// What `docs/operate/sizing.md` allows beside twice the topics: eight segments, and five seconds of appends.
 const FIXED: u64 = 8 * SEGMENT + 25 * RECORD;
 /// Stands for the ten minutes of the defaults.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(20);

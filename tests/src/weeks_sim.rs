@@ -30,7 +30,7 @@ const NODES: [NodeId; 3] = [1, 2, 3];
 /// The topic with the retention, and the one for short-lived producers.
 const TOPIC: &str = "clicks";
 const FLOODED: &str = "visits";
-/// A record may be deleted this much earlier than its retention says (decision 26).
+/// A record may be deleted this much earlier than its retention says, because clocks that differ by less count as agreeing.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
 /// The machine with the backup.
 const VAULT: NodeId = 20;

@@ -53,9 +53,8 @@ Examples:
   corduroy-bench backup                          to a directory on the disk of the nodes; about six minutes
   corduroy-bench backup --to s3://bucket/bench   needs a build with --features corduroy-shop/object-store
 
-Each round runs the closed loop of `checkout` on two new clusters: one with a backup, and one without. The aim is that \
-the backup costs at most 10 % of the checkouts, and 128 MiB of anonymous memory on any node. A figure that misses the aim \
-does not fail the run. A backup that stores nothing during the load does, and so does a last point that cannot be restored.")]
+Each round runs the closed loop of `checkout` on two new clusters: one with a backup, and one without. The run fails if \
+the backup stores nothing during the load, or if its last point cannot be restored.")]
 pub(super) struct Args {
     /// Bucket or directory, in which each cluster gets a folder that is not deleted. Default: a temporary directory.
     #[arg(long, value_name = "URL")]

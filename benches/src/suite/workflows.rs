@@ -36,9 +36,7 @@ Examples:
   corduroy-bench workflows
   corduroy-bench workflows --waiting 1000000
 
-Each caller starts a saga over HTTP, and waits for its end. The aims are that the workflow reaches half the throughput of the \
-aggregate, and that 100,000 runs which wait for a signal take under 300 MB on a node. A figure that misses an aim does not fail the \
-run. A ledger that lacks a step of a finished saga does.")]
+Each caller starts a saga over HTTP, and waits for its end. The run fails if the ledger lacks a step of a finished saga.")]
 pub(super) struct Args {
     /// Duration of each measurement in seconds.
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]

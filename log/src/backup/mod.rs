@@ -21,7 +21,7 @@
 //! that commit.
 //! **Invariant**: a restored cluster has another cluster id, so its nodes and those of the old one refuse each other.
 //!
-//! Decisions 14 and 34 in `docs/decisions` have the reasons, and `docs/internals/disk-format.md` describes the objects.
+//! `docs/internals/design.md` has the reasons, and `docs/internals/disk-format.md` describes the objects.
 
 // The repository.
 mod store;

@@ -25,7 +25,7 @@
 //!   result  accepted              rejected          accepted, although it was decided on a state that includes the rejected 5
 //! ```
 //!
-//! This once charged customers twice. Rule 2 prevents it. Opening a writer closes all earlier ones, so their batches come before the first
+//! That could charge a customer twice. Rule 2 prevents it. Opening a writer closes all earlier ones, so their batches come before the first
 //! batch of the new writer in the log. If one of them was accepted after the new writer was opened, the new writer's first batch has the
 //! wrong number and is rejected, and there is no second one. If that first batch is accepted, no batch of an earlier writer can be accepted
 //! after it.

@@ -1,4 +1,4 @@
-//! How close a partition is to its limits on producers, cursors, keys and checkpoint size. `docs/operate/limits.md` lists them.
+//! How close a partition is to its limits on producers, cursors, keys and checkpoint size. `docs/operate/sizing.md` lists them.
 use super::{Partition, checkpoint::MAX_CHECKPOINT_BYTES};
 
 /// How much of a limit is in use.

@@ -1,5 +1,5 @@
 //! Opens all connections to the peers: directly, or through a third node while the direct link is broken
-//! (`docs/decisions/0030-detours.md`). On such a *detour* the third node *relays* the bytes of a *tunnel*, which is a connection
+//! (`docs/internals/design.md`). On such a *detour* the third node *relays* the bytes of a *tunnel*, which is a connection
 //! between the two ends.
 //!
 //! ```text

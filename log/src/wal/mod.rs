@@ -39,7 +39,7 @@
 //! **Invariant** (R6, R13): synced bytes never change. A repair only restores the original bytes of a damaged payload
 //! (`damage`). A conflict in a Raft log is resolved by a truncation frame. A file is cut only in recovery, only after its last
 //! valid batch, and is never appended to afterwards.
-//! **Invariant** (R9): only unacknowledged data is ever cut. If durable data is damaged, the WAL does not open and
+//! **Invariant** (R9): only data after the last mark is ever cut. If durable data is damaged, the WAL does not open and
 //! leaves every byte as it is.
 //! **Invariant** (R15): the first error of a write, a sync or a rename stops the writer and halts the node.
 //! **Invariant** (R18): data is verified each time it is read from disk.

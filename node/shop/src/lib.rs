@@ -1,5 +1,5 @@
 //! The services of the demo shop, one folder per service. Together they reimplement the features and HTTP APIs of five existing
-//! applications, the reference systems (`docs/shop/coverage.md`).
+//! applications, the reference systems (`tests/shop/coverage.md`).
 //!
 //! ```text
 //!   order ──CheckoutStarted──▶ payment ──held──▶ order ──StockRequested──▶ stock ──held──▶ order ──▶ OrderConfirmed
@@ -18,7 +18,7 @@
 //!
 //! `routes` puts all HTTP routes together. `notifications` sends messages about orders to browsers, and `sagas` shows checkouts.
 //! `demo` runs the shop under load. What each service promises is in
-//! `docs/shop/services.md`.
+//! `node/shop/README.md`.
 
 pub mod account;
 pub mod activity;

@@ -16,7 +16,7 @@ pub(crate) fn pages() -> Vec<ConsolePage> {
     vec![
         ConsolePage::new(orders::PATH, get(orders::page)).link(SHOP, "Orders", Read("order")),
         ConsolePage::new("orders/{order}", get(order::page)),
-        // The application that these forms reimplement has them at these paths (`docs/shop/coverage.md`).
+        // The application that these forms reimplement has them at these paths (`tests/shop/coverage.md`).
         ConsolePage::new("/add-order", post(orders::add)),
         ConsolePage::new("/mark-as-delivered/{id}", post(orders::deliver)),
         ConsolePage::new(voucher::page::PATH, get(voucher::page::page)).link(SHOP, "Vouchers", Read("voucher")),

@@ -34,7 +34,7 @@ pub(crate) fn routes(config: &ShopConfig) -> Routes {
         .alias("/liveness", LIVENESS)
         .alias("/readiness", READINESS);
 
-    // Clients of the reference systems, whose APIs the shop reimplements (`docs/shop/coverage.md`), send `/Orders/` for `/orders`.
+    // Clients of the reference systems, whose APIs the shop reimplements (`tests/shop/coverage.md`), send `/Orders/` for `/orders`.
     describe_path_parameters(routes).lenient_paths()
 }
 

@@ -37,8 +37,8 @@ const NOT_RUN: [(&str, &str); 7] = [
     ("corduroy access new ", "`three_hosts_lose_nothing_to_a_killed_leader_and_a_pulled_cable`"),
 ];
 
-/// The page whose commands `.ci/deploy` runs, on several machines.
-const ON_MACHINES: &str = "docs/operate/operations.md";
+/// The pages whose commands `.ci/systemd` runs, on several machines.
+const ON_MACHINES: [&str; 3] = ["docs/operate/install.md", "docs/operate/routine.md", "docs/operate/recovery.md"];
 
 /// Programs that this test may run, besides the [`PROGRAMS`]. Other commands must be in [`NOT_RUN`].
 const TOOLS: [&str; 6] = ["curl", "seq", "kill", "sleep", "echo", "cat"];
@@ -62,7 +62,7 @@ struct PageCommand {
 /// The commands of a page, in order.
 fn commands(page: &Page) -> Vec<PageCommand> {
     let mut found: Vec<PageCommand> = Vec::new();
-    if page.name == ON_MACHINES {
+    if ON_MACHINES.contains(&page.name.as_str()) {
         return found;
     }
     for block in pages::blocks(&page.text) {

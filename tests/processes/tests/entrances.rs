@@ -1,5 +1,5 @@
 //! The conformance suite of the entrances to the log. Each case goes through each entrance of one node, and the log itself tells what it
-//! has done. `docs/use/entrances.md` has the table of the results; `CORDUROY_UPDATE_GOLDEN=1` writes it.
+//! has done. `tests/processes/tests/entrances.md` has the table of the results; `CORDUROY_UPDATE_GOLDEN=1` writes it.
 mod clients;
 
 use self::clients::{Entrance, TestNode};
@@ -333,7 +333,7 @@ async fn each_request_has_the_same_result_at_every_entrance() {
     node.stop().await;
     assert!(wrong.is_empty(), "{wrong:#?}\n{table}");
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/use/entrances.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/entrances.md");
     let page = fs::read_to_string(path).unwrap();
     let current = page[..page.find("| request | result |").unwrap()].to_owned() + &table;
     if std::env::var_os("CORDUROY_UPDATE_GOLDEN").is_some() {

@@ -172,7 +172,7 @@ impl BlockableNode {
 /// Topic, partition, the leader as it reports itself, and its term.
 type Leader = (String, u32, Option<u64>, u64);
 
-/// Regression test: a thousand concurrent requests once delayed a leader's heartbeats until another node was elected.
+/// A thousand concurrent requests must not delay a leader's heartbeats until another node is elected.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_blocked_client_thread_keeps_leadership() {
     let mut cluster = Cluster::configured();

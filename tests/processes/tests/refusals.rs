@@ -39,7 +39,7 @@ fn unknown_configuration_key_is_refused_with_its_name() {
     assert!(!cluster.node(1).data.exists(), "nothing was created");
 }
 
-/// A55. For the effect of each setting, `docs/shop/services.md` names a test.
+/// A55. For the effect of each setting, `tests/shop/settings.md` names a test.
 #[test]
 fn invalid_value_of_any_setting_is_refused_with_its_name() {
     let mut cluster = Cluster::without_services(SHOP);

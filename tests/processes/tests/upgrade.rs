@@ -1,4 +1,4 @@
-//! F50: upgrades of Corduroy itself, as `docs/operate/upgrades.md` describes them. `tests/formats/README.md` explains these tests.
+//! F50: upgrades of Corduroy itself, as `docs/operate/routine.md` describes them. `tests/formats/README.md` explains these tests.
 //!
 //! - `sample`: fills a cluster with data of every kind, and checks it later.
 //! - `corpus`: this build opens the data and the backup of each release.

@@ -31,7 +31,7 @@ fn checkouts_end_and_conserve_money_and_stock_despite_failovers() {
     }
 }
 
-/// INV-29 to INV-32 and INV-35 to INV-37 of `docs/shop/services.md`.
+/// INV-29 to INV-32 and INV-35 to INV-37 of `node/shop/README.md`.
 #[test]
 fn campaign_changes_count_once_and_reach_webhooks_despite_failovers() {
     let (runs, all) = run_seeds(Load::Campaigns, 6);

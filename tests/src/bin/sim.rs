@@ -9,7 +9,7 @@ use tracing_subscriber::EnvFilter;
 
 /// Run the product's code against simulated faults, in virtual time
 ///
-/// Each seed is one reproducible run: the same faults, packets and result. See docs/internals/simulation.md.
+/// Each seed is one reproducible run: the same faults, packets and result. See docs/internals/testing.md.
 #[derive(Parser)]
 #[command(
     name = "sim",

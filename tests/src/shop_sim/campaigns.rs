@@ -1,5 +1,5 @@
 //! Clients that create and change campaigns and their events. At the end the log must match the answers that they got
-//! (INV-29 to INV-32 of `docs/shop/services.md`).
+//! (INV-29 to INV-32 of `node/shop/README.md`).
 use super::{
     history::{History, key_of},
     run::{AnsweredCommand, Run},

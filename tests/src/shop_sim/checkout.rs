@@ -1,5 +1,5 @@
 //! Customers that order all the time. The answers they got must match the final state (INV-4 and INV-7 of
-//! `docs/shop/services.md`). [`Books`] checks that the services agree with each other.
+//! `node/shop/README.md`). [`Books`] checks that the services agree with each other.
 use super::{
     run::{AnsweredCommand, Run},
     tally::Event,

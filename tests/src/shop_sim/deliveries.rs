@@ -1,5 +1,5 @@
 //! Checks webhook deliveries with the log of subscriptions: each event is settled once, as delivered or as a dead
-//! letter (INV-35 to INV-37 of `docs/shop/services.md`), and the receivers must have answered accordingly.
+//! letter (INV-35 to INV-37 of `node/shop/README.md`), and the receivers must have answered accordingly.
 use super::{
     receivers::{DEAF, RETRY, Receivers, STRICT, letters},
     run::Run,

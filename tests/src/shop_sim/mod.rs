@@ -11,7 +11,7 @@
 //!
 //! There are three loads. *Tills* are small services that check themselves on every replica. *Checkout* is the real
 //! checkout. *Campaigns* has the real campaigns, and webhook receivers that get their events. All of them run on
-//! `corduroy_runtime::testing::ServiceSim`: complete nodes without ports. `docs/internals/simulation.md` explains how to run and replay.
+//! `corduroy_runtime::testing::ServiceSim`: complete nodes without ports. `docs/internals/testing.md` explains how to run and replay.
 //!
 //! **Invariant**: a run is a function of its seed, its loads and the code.
 mod plan;

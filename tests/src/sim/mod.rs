@@ -16,7 +16,7 @@
 //! cluster is the same, unless the machine joined later.
 //!
 //! The code under test is the product's: openraft, WAL and partitions. Disks, network and clocks are simulated by
-//! `corduroy_log::testing`. `docs/internals/simulation.md` explains how to run, replay and shrink, and what is not modelled.
+//! `corduroy_log::testing`. `docs/internals/testing.md` explains how to run, replay and shrink, and what is not modelled.
 //!
 //! **Invariant**: a run is a function of its settings, its plan and the code.
 

@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(30);
 const KEPT_RECORDS: u64 = 30;
 /// The retention by time. No run lasts that long, so it must delete nothing.
 const AGE: Duration = Duration::from_hours(1);
-/// Bytes that a record counts for beside its content, as docs/operate/operations.md says.
+/// Bytes that a record counts for beside its content, as docs/operate/sizing.md says.
 const RECORD_OVERHEAD: u64 = 12;
 /// Time within which all replicas must have the same start.
 const AGREES: Duration = Duration::from_secs(30);

@@ -1,4 +1,4 @@
-//! `corduroy-bench shares`: what the load of one name costs a client with another name, and the memory of the nodes (decision 18).
+//! `corduroy-bench shares`: what the load of one name costs a client with another name, and the memory of the nodes.
 //!
 //! ```text
 //! light client   alone ─┐               ┌─ one at a time ─ 32 at once ─┐  ┌─ alone
@@ -53,7 +53,7 @@ Examples:
 
 Columns:
   one at a time, 32 at once   the part of its throughput that the light client keeps, compared with the mean of its runs alone
-                              before and after the load. The aim is at least 0.5
+                              before and after the load
   heavy keeps                 the same for the heavy client, while the light one appends one record at a time
   growth                      the largest growth of the resident memory of one node during the load
   failed                      requests of the light and of the heavy client that failed, mostly because a node was overloaded")]

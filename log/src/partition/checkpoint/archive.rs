@@ -3,8 +3,8 @@
 //! The *base* is the checkpoint after which a purged log begins.
 //!
 //! A purge removes only the beginning of a log. So cursor commits, rejected batches and the blank entries of elections would stay for as
-//! long as any record before them. A *compaction* copies the other entries into an archive, and then purges the log as usual. Decision 29
-//! in `docs/decisions` has the reasons.
+//! long as any record before them. A *compaction* copies the other entries into an archive, and then purges the log as usual.
+//! `docs/internals/design.md` has the reasons.
 //!
 //! ```text
 //!   log before:   r1 c c c r2 c x c c r3 c c │ c r4 c           r: records, c: commit, x: rejected batch

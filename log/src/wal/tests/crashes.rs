@@ -150,8 +150,7 @@ fn power_cut_during_recovery_keeps_acknowledged_data() {
     }
 }
 
-/// Found by the WAL simulator: a start added a segment to the manifest although its file name was not durable yet. Then
-/// a power cut removed the name.
+/// If a start adds a segment to the manifest before its file name is durable, a power cut can remove the name.
 #[test]
 fn power_cut_during_recovery_from_kill_keeps_acknowledged_data() {
     let operations = run(0, &options(), None);

@@ -301,8 +301,7 @@ fn read_verifies_frames() {
     });
 }
 
-/// Found by the WAL simulator: the checksum over the headers of a batch was the same for all headers, because each
-/// header ends with its own checksum.
+/// Each header ends with its own checksum. A checksum over whole headers would therefore be the same for all batches.
 #[test]
 fn frame_of_another_batch_is_corruption() {
     let with_vote = |term: u64| {

@@ -428,8 +428,7 @@ fn tail_limit_is_size_for_largest_tails() {
     assert_eq!(level(&[u64::MAX, 1]), 699);
 }
 
-/// Found by the WAL simulator: the damage was treated as a torn write. The node continued, and its next start was
-/// refused.
+/// If the damage were treated as a torn write, the node would continue, and its next start would be refused.
 #[test]
 fn corrupt_footer_at_start_of_newest_segment_is_refused() {
     let sim = Sim::seed(1);
@@ -468,9 +467,9 @@ fn corrupt_footer_at_start_of_newest_segment_is_refused() {
     });
 }
 
-/// Found by the WAL simulator: if all entries of a segment were truncated, its footer had the term of a purged entry
-/// before the segment. Whether memory still had that term depended on the last start. So a later start computed a
-/// different footer from the frames, and refused an intact log.
+/// If all entries of a segment are truncated, its footer must not have the term of a purged entry before the segment.
+/// Whether memory still has that term depends on the last start. A later start would compute a different footer from the
+/// frames, and refuse an intact log.
 #[test]
 fn footer_has_only_terms_of_entries_in_its_segment() {
     let mut image = on_node(1, |sim| async move {

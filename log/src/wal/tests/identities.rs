@@ -178,7 +178,7 @@ fn older_of_two_copies_one_revision_apart_wins() {
     });
 }
 
-/// Found by the WAL simulator: one copy was older and another one unreadable, so a boot epoch was used twice.
+/// If one copy is older and another one unreadable, choosing between the two could use a boot epoch twice.
 #[test]
 fn two_different_copies_are_refused_while_third_is_unreadable() {
     on_node(1, |sim| async move {
@@ -335,7 +335,7 @@ async fn epoch_after_a_cut(sim: &Sim, operation: u64) -> u64 {
     sim.spawn_on(1, async move { open_identity(&disk).unwrap().boot_epoch }).await.unwrap()
 }
 
-/// Found by the WAL simulator: the second interrupted change left three different copies.
+/// The second interrupted change must not leave three different copies.
 #[test]
 fn identity_survives_two_interrupted_changes() {
     for operation in 1..60 {
@@ -358,8 +358,8 @@ fn identity_survives_two_interrupted_changes() {
     }
 }
 
-/// Found by the WAL simulator: three copies were equal only in the page cache, because a kill had come between the last
-/// rename and the sync of the directory. Then the next change was interrupted, and a power cut reverted the rename.
+/// After a kill between the last rename and the sync of the directory, three copies are equal only in the page cache.
+/// If the next change is interrupted, a power cut can still revert that rename.
 #[test]
 fn identity_survives_interrupted_changes_after_kill() {
     for killed in 1..35 {

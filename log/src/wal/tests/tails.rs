@@ -81,7 +81,7 @@ fn truncation_without_effect_writes_nothing() {
     });
 }
 
-/// Found by the WAL simulator: the second of two equal calls completed at once, while the first was not on disk yet.
+/// The second of two equal calls must not complete while the first is not on disk yet.
 #[test]
 fn call_without_effect_completes_after_earlier_calls() {
     on_node(1, |sim| async move {

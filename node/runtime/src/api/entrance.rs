@@ -13,7 +13,7 @@
 //!
 //! **Invariant**: each check uses the rights that the sender has at that moment. A request that waits or has many parts checks again.
 //!
-//! `docs/use/entrances.md` lists the intended differences between the protocols. A test runs each of its rows through each protocol.
+//! `tests/processes/tests/entrances.md` lists the intended differences between the protocols. A test runs each of its rows through each protocol.
 use crate::{
     api::shared::Shared,
     engine::registry::Registry,

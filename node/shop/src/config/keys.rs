@@ -1,4 +1,4 @@
-//! The settings of the shop: keys and ranges. They are documented in `docs/shop/services.md`. The defaults of the rules are in
+//! The settings of the shop: keys and ranges. They are documented in `node/shop/README.md`. The defaults of the rules are in
 //! `settings.rs`, and the others in `mod.rs`.
 use super::ShopConfig;
 use crate::{

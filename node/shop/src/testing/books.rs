@@ -30,7 +30,7 @@ pub struct Books {
 }
 
 impl Books {
-    /// The first error once all events have been processed, with the invariant of `docs/shop/services.md` that is violated.
+    /// The first error once all events have been processed, with the invariant of `node/shop/README.md` that is violated.
     /// `None`: there is none.
     pub fn error(&self) -> Option<String> {
         let checks = [

@@ -74,7 +74,7 @@ async fn cluster_key_is_replaced_under_load_before_it_expires() {
     run.check().await;
 }
 
-/// Replaces the cluster key as docs/operate/operations.md says. `file`: the copy of the administrator.
+/// Replaces the cluster key as docs/operate/routine.md says. `file`: the copy of the administrator.
 fn rotate(cluster: &Cluster, file: &Path) {
     for flags in [&[] as &[&str], &["--finish"]] {
         let output = corduroy().args(["cluster", "rotate"]).args(flags).arg(file).output();

@@ -132,7 +132,7 @@ mod tests {
             ("node 1 is <b>down</b>", "Node 1 is &lt;b&gt;down&lt;/b&gt;."),
             ("`corduroy members` shows `it`", "<code>corduroy members</code> shows <code>it</code>."),
             ("_cluster/0 has no leader", "_cluster/0 has no leader."),
-            ("docs/operate/limits.md says ` why", "docs/operate/limits.md says ` why."),
+            ("docs/operate/sizing.md says ` why", "docs/operate/sizing.md says ` why."),
         ] {
             assert_eq!(sentence(text), expected);
         }

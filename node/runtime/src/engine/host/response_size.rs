@@ -17,7 +17,7 @@ pub(crate) fn fit_for_peer(service: &str, answer: ServiceAnswer) -> ServiceAnswe
 
     let why = format!(
         "the answer of service {service} has {bytes} bytes, and nodes send each other at most {MAX_MESSAGE_BYTES}: split its largest \
-         aggregates (see docs/operate/limits.md)"
+         aggregates (see docs/operate/sizing.md)"
     );
     ServiceAnswer { outcome: Some(Outcome::TooLarge(why)) }
 }

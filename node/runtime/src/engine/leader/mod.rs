@@ -69,8 +69,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Command batches in flight. With 1, executor and disk wait for each other. With more, batches get smaller, and each
-/// costs the same. Of 1, 2 and 4, the value 2 gave the most sagas per second and the lowest latency
-/// (`benches/README.md`).
+/// costs the same. 2 gives the most sagas per second and the lowest latency.
 const MAX_IN_FLIGHT: usize = 2;
 /// Commands of one partition that may wait to be executed. Any more are refused as busy.
 pub(crate) const MAX_WAITING_COMMANDS: usize = 4096;

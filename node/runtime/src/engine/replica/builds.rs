@@ -1,5 +1,5 @@
 //! What a replica does with batches and checkpoints that another *build* (executable) of its service has written, as in a rolling
-//! update (`docs/decisions/0020-versions-of-services.md`).
+//! update (`docs/internals/design.md`).
 //!
 //! | the writer has | batch | checkpoint |
 //! |---|---|---|

@@ -59,7 +59,7 @@ impl ClusterReport {
 
         let text = format!("the majority is lost: no answer from {lost} of the {} voting nodes", voters.len());
         let advice = "partitions without a majority accept no writes. Start or reconnect those nodes first: most other problems \
-                      follow from this one. If they are lost for good, see \"If a majority is lost\" in docs/operate/operations.md";
+                      follow from this one. If they are lost for good, see \"If a majority is lost\" in docs/operate/recovery.md";
         Some(Finding::new(Condition::NodeDown, text, advice))
     }
 
@@ -222,14 +222,14 @@ fn report_stopped_service(StoppedService { node, service, partitions, why, write
 fn report_if_damaged(NodeState { node, damage, .. }: &NodeState) -> Option<Finding> {
     let text = format!("the disk of node {node} has damage that is not repaired: {}", damage.as_ref()?);
     let advice =
-        "start all nodes, so that it can fetch the data. docs/operate/operations.md says when to replace the node";
+        "start all nodes, so that it can fetch the data. docs/operate/recovery.md says when to replace the node";
     Some(Finding::new(Condition::DamagedDisk, text, advice).on(*node))
 }
 
 fn report_data_directory(NodeState { node, directory_problem, .. }: &NodeState) -> Option<Finding> {
     let text = format!("node {node}: its data directory {}", directory_problem.as_ref()?);
     let advice = "move back what was moved, or correct the permissions. Otherwise the node cannot start again: make a backup now, \
-                  stop no other node, and replace this one. See \"If files are deleted\" in docs/operate/operations.md";
+                  stop no other node, and replace this one. See \"If files are deleted\" in docs/operate/recovery.md";
     Some(Finding::new(Condition::DataDirectory, text, advice).on(*node))
 }
 

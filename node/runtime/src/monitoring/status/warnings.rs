@@ -546,7 +546,7 @@ fn report_near_limit(NearLimit { partition, what, used, limit }: &NearLimit) -> 
     Finding::new(
         Condition::NearLimit,
         text,
-        "docs/operate/limits.md says what happens at the limit, and how to make room",
+        "docs/operate/sizing.md says what happens at the limit, and how to make room",
     )
 }
 
@@ -558,7 +558,7 @@ fn report_large_aggregate(LargeAggregate { service, key, bytes, limit }: &LargeA
             show_size(*bytes),
             show_size(*limit)
         ),
-        "split its state over several keys, or raise limits.batch. docs/operate/limits.md says what happens at the limit",
+        "split its state over several keys, or raise limits.batch. docs/operate/sizing.md says what happens at the limit",
     )
 }
 

@@ -53,7 +53,7 @@ pub(crate) fn routes(max_age: Duration) -> Routes {
         .merge(events.with_state(Resource { kind: Kind::Event, max_age }))
         .merge(offers::routes())
         .path_parameter("id", &json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX, "examples": [0] }));
-    // The reference systems, whose APIs the shop reimplements (`docs/shop/coverage.md`), serve campaigns under two names.
+    // The reference systems, whose APIs the shop reimplements (`tests/shop/coverage.md`), serve campaigns under two names.
     for rest in ["", "/live", "/{id}", "/{id}/events"] {
         routes = routes.alias(&format!("/event-campaigns{rest}"), &format!("/campaign-events{rest}"));
     }

@@ -5,7 +5,7 @@ use corduroy_shop_proto::order as pb;
 use pb::{HoldStatus, Participant, Status};
 
 /// The names of a status. S1, S2 and S3 are reference systems: applications whose HTTP APIs the shop reimplements
-/// (`docs/shop/coverage.md`). Each has its own names for the statuses, which its routes use.
+/// (`tests/shop/coverage.md`). Each has its own names for the statuses, which its routes use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatusNames {
     /// In Corduroy's own routes, such as `/orders/detail`, `/sagas` and `/accounts`, and in errors.

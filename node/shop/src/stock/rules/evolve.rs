@@ -6,7 +6,7 @@
 //! hold stays as a *tombstone* (`voided: true`), so that a delayed request for it is refused. A day later, a timer makes the
 //! service emit `Forgotten`, which deletes the tombstone. `holds.rs` decides both.
 //!
-//! **Invariant** (INV-14 in `docs/shop/services.md`): for each item, free + held + sold = added, and none is negative.
+//! **Invariant** (INV-14 in `node/shop/README.md`): for each item, free + held + sold = added, and none is negative.
 //! `held` is the item's quantity in the open holds that were made since its latest seed.
 use super::{Event, holds::key_of};
 use crate::ids;

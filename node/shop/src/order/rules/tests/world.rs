@@ -1,5 +1,5 @@
 //! A partition of orders with random commands, and participants that answer with any delay. The invariants of
-//! `docs/shop/services.md` hold at every step. When all participants have answered, every checkout has ended.
+//! `node/shop/README.md` hold at every step. When all participants have answered, every checkout has ended.
 mod invariants;
 mod participants;
 

@@ -1,4 +1,4 @@
-//! Checks the invariants of `docs/shop/services.md`.
+//! Checks the invariants of `node/shop/README.md`.
 use super::{participants::id, *};
 use std::assert_matches;
 
