@@ -176,11 +176,7 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/corduroy }
             - { name: key, mountPath: /etc/corduroy, readOnly: true }
-            - { name: tmp, mountPath: /tmp }
       volumes:
-        # For `rehearse`, which downloads a whole backup.
-        - name: tmp
-          emptyDir: {}
         - name: key
           secret: { secretName: corduroy-key, defaultMode: 0440 }
   volumeClaimTemplates:

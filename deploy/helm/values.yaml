@@ -59,6 +59,9 @@ settings: {}
 # More variables, for the program's own code or the credentials of a bucket. Example: [{ secretRef: { name: my-database } }]
 envFrom: []
 
+# Before each upgrade, replay the continuous backup with the new image, and change nothing if that fails. Set it once the backup has a point.
+rehearse: false
+
 # For the Prometheus Operator. There is a ServiceMonitor only if `secret` is set.
 serviceMonitor:
   # The secret with a token and the authority of the cluster. It has to exist:

@@ -21,16 +21,7 @@ spec:
       enableServiceLinks: false
       # A node hands over what it leads before it ends, and takes 10 s at most.
       terminationGracePeriodSeconds: 25
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "corduroy.pod" . | nindent 6 }}
       {{- if .Values.onePodPerMachine }}
       affinity:
         podAntiAffinity:
@@ -81,10 +72,7 @@ spec:
             # Requests for other host names are refused.
             - name: CORDUROY_GATEWAY_NAMES
               value: {{ concat (list $name (print $name ".$(NAMESPACE)") (print $name ".$(NAMESPACE).svc") (print $name ".$(NAMESPACE).svc.cluster.local")) .Values.hostNames (list .Values.ingress.host) | compact | join "," }}
-            {{- range $variable, $value := .Values.settings }}
-            - name: {{ $variable }}
-              value: {{ include "corduroy.text" $value }}
-            {{- end }}
+            {{- with .Values.settings }}{{ include "corduroy.settings" . | trim | nindent 12 }}{{ end }}
           ports:
             - { name: grpc, containerPort: 7000 }
             - { name: peer, containerPort: 7100 }
@@ -105,18 +93,11 @@ spec:
           lifecycle:
             preStop: { sleep: { seconds: 5 } }
           resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+          {{- include "corduroy.containerSecurity" . | nindent 10 }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/corduroy }
             - { name: key, mountPath: /etc/corduroy, readOnly: true }
-            - { name: tmp, mountPath: /tmp }
       volumes:
-        # For `rehearse`, which downloads a whole backup.
-        - name: tmp
-          emptyDir: {}
         - name: key
           secret: { secretName: {{ .Values.keySecret }}, defaultMode: 0440 }
   volumeClaimTemplates:
