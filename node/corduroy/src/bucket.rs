@@ -30,7 +30,7 @@ pub(crate) fn open(url: &str) -> Result<Arc<dyn Store>, String> {
     }
 
     let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
-    let objects = connect(scheme, &format!("{scheme}://{bucket}"))?.map_err(|error| error.to_string())?;
+    let objects = connect(scheme, &format!("{scheme}://{bucket}"))?.map_err(|error| describe(&error))?;
     Ok(Arc::new(Bucket { url: url.trim_end_matches('/').into(), objects, prefix }))
 }
 
