@@ -29,7 +29,8 @@ has_image() { docker image inspect "$1" >/dev/null 2>&1 || docker pull --quiet "
 # make_debian RELEASE IMAGE [PACKAGES]: an image from Debian's packages, for a machine that cannot pull any.
 make_debian() {
     command -v mmdebstrap >/dev/null || { apt-get update -qq && apt-get install -y -qq mmdebstrap; } >/dev/null
-    mmdebstrap --quiet --variant=apt --include="${3:-}" "$1" | docker import - "$2" >/dev/null
+    mmdebstrap --quiet --variant=apt ${3:+"--include=$3"} --dpkgopt=path-exclude=/usr/share/{doc,locale}/'*' "$1" "$dir/$1.tar"
+    docker import "$dir/$1.tar" "$2" >/dev/null
 }
 
 # Debian under its usual name.
