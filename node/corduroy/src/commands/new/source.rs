@@ -57,7 +57,7 @@ impl Source {
         }
 
         match root_of_clone(built_in) {
-            // Cargo marks its own checkouts with this file, and deletes them after some time.
+            // Cargo marks its own copies of repositories with this file, and deletes them after some time.
             Some(root) if root.join(".cargo-ok").exists() => Err(Failure::usage(
                 "this program was built from a git repository, but has been moved from where Cargo installed it: name the \
                  repository with --git URL",
