@@ -1,4 +1,7 @@
 {{- if .Values.rehearse }}
+{{- if not (or .Values.envFrom (hasKey .Values.settings "CORDUROY_BACKUP_TO")) }}
+{{- fail "rehearse needs a continuous backup: add CORDUROY_BACKUP_TO to settings" }}
+{{- end }}
 # Runs before each upgrade. It has a pod of its own: a temporary volume in the pod of a node would make `kubectl drain` refuse that pod.
 apiVersion: batch/v1
 kind: Job
