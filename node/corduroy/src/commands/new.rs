@@ -47,7 +47,7 @@ struct Args {
     /// Depend on this git repository of Corduroy, so that the project needs no clone.
     #[arg(long, value_name = "URL", conflicts_with = "corduroy")]
     git: Option<String>,
-    /// The commit or tag of that repository. Default: the newest commit of its default branch.
+    /// The commit or tag of that repository, or a branch as refs/heads/NAME. Default: the newest commit of its default branch.
     #[arg(long, value_name = "REV", requires = "git", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     rev: Option<String>,
     /// Depend on this clone of Corduroy's repository.

@@ -90,7 +90,7 @@ async fn assert_removed_node_is_harmless(run: &mut Run, id: u64) {
 
     for flags in [&[][..], &["--force", "--yes"]] {
         let repeated = command(&run.cluster, 0, &[&["members", "remove", &id.to_string()], flags].concat());
-        assert!(repeated.contains(&format!("node {id} has left")), "{repeated}");
+        assert!(repeated.contains(&format!("node {id} has left")) && repeated.contains("another id"), "{repeated}");
     }
     let refused = command(&run.cluster, 1, &["members", "keep", &id.to_string()]);
     assert!(refused.contains(&format!("node {id} ")) && refused.contains("its id is not used again"), "{refused}");
