@@ -381,7 +381,7 @@ const STATE_ROW: &str = "a field of the state";
 const EVOLVE_ROW: &str = "what `evolve` does with existing events";
 const FIELD_ROW: &str = "a new field in an event that has fields";
 const KIND_ROW: &str = "a new kind of event";
-const NAME_ROW: &str = "the name of an event, or its first field";
+const NAME_ROW: &str = "the name of an event, or a new field in an event that has none";
 const PANIC_ROW: &str = "`evolve` no longer panics for an event";
 
 /// The new format is used once all nodes have it. Then there is no way back.

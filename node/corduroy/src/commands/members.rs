@@ -107,7 +107,7 @@ pub(super) fn run(args: &Args, format: Option<Format>) -> Result<(), Failure> {
                     // The node may have left long ago, and its machine may have joined again under another id.
                     Format::Text if !no_wait && partitions == 0 => out.line(&format!(
                         "node {id} has left the cluster, and had nothing to hand over. Before you shut down its machine, \
-                         check with `corduroy members` that it runs no node with another id"
+                         check in the list of members that it runs no node with another id"
                     ))?,
                     Format::Text if !no_wait => {
                         out.line(&format!("node {id} has left the cluster: its machine can be shut down"))?;
